@@ -34,8 +34,16 @@ const TEST_THREADS_MIN: usize = 4;
 const LANES: usize = 2;
 
 /// The packages that are tested natively, without wasmtime: in the profile with overflow checks and debug assertions.
-const NATIVELY_TESTED: [&str; 7] =
-    ["dayfly-core", "dayfly-keys", "dayfly-events", "dayfly-amqp", "dayfly-broker", "dayfly-driver", "dayfly-pages"];
+const NATIVELY_TESTED: [&str; 8] = [
+    "dayfly-core",
+    "dayfly-keys",
+    "dayfly-events",
+    "dayfly-amqp",
+    "dayfly-broker",
+    "dayfly-driver",
+    "dayfly-pages",
+    "dayfly-shelf",
+];
 
 /// They are a workspace of their own, which nothing else compiles.
 fn lint_fuzz_targets(workspace: &Workspace) -> Result<()> {

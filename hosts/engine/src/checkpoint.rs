@@ -24,6 +24,16 @@ pub trait Vault: Send + Sync {
     /// stored; they are given again the next time.
     fn store(&self, parts: Vec<Part>) -> BoxFuture<'_, Result<(), VaultError>>;
 
+    /// The keys of the parts that [`Vault::remove`] may remove: those that the replica has taken in or stored.
+    fn keys(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Removes the parts of writers that the stored state has forgotten. On an error some may be left, which does no harm.
+    fn remove(&self, _keys: Vec<String>) -> BoxFuture<'_, Result<(), VaultError>> {
+        Box::pin(async { Ok(()) })
+    }
+
     /// The replica refused a part that `load` gave, for this reason, perhaps since a later version wrote it. A vault that
     /// outlives programs keeps the part, whatever is stored under its key. Gives what is to be told.
     fn refused(&self, part: &Part, reason: &str) -> VaultError {
@@ -76,6 +86,20 @@ impl Vault for MemoryVault {
         Box::pin(async move {
             let mut stored = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             stored.extend(parts.into_iter().map(|part| (part.key, part.chunk)));
+            Ok(())
+        })
+    }
+
+    fn keys(&self) -> Vec<String> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).keys().cloned().collect()
+    }
+
+    fn remove(&self, keys: Vec<String>) -> BoxFuture<'_, Result<(), VaultError>> {
+        Box::pin(async move {
+            let mut stored = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            for key in &keys {
+                stored.remove(key);
+            }
             Ok(())
         })
     }

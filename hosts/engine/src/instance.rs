@@ -13,6 +13,9 @@ use crate::limits::Limits;
 use crate::lost::{CallError, Cause, Lost};
 use crate::world::World;
 
+/// How many keys of parts one call brings into the component, whose memory never shrinks.
+const KEYS_A_CALL: usize = 1_024;
+
 /// The parameters of `inbox.receive`.
 type Bodies<'a> = (&'a [&'a [u8]],);
 
@@ -169,6 +172,35 @@ impl Instance {
     /// Looked up when it is wanted, which is seldom.
     fn function_of_moving(&mut self, name: &str) -> Option<Func> {
         function(&mut self.store, &self.instance, "dayfly:replica/moving@0.1.0", name).filter(|_| self.lost.is_none())
+    }
+
+    /// `folding.hold`, before [`Self::start`] or [`Self::unpack`]. A component that is earlier than that never folds.
+    pub fn hold_folding(&mut self) -> Result<(), Lost> {
+        let Some(hold) = self.function_of_folding("hold") else { return Ok(()) };
+        self.call(|store, _| hold.typed::<(), ()>(&*store)?.call(store, ()))
+    }
+
+    /// `folding.generation`; always 0 if the component is earlier than that.
+    pub fn folding_generation(&mut self) -> Result<u64, Lost> {
+        let Some(generation) = self.function_of_folding("generation") else { return Ok(0) };
+        self.call(|store, _| Ok(generation.typed::<(), (u64,)>(&*store)?.call(store, ())?.0))
+    }
+
+    /// `folding.retired`: those of these keys of parts whose writers are forgotten.
+    pub fn retired(&mut self, keys: &[String]) -> Result<Vec<String>, Lost> {
+        let Some(ask) = self.function_of_folding("retired") else { return Ok(Vec::new()) };
+        self.call(|store, _| {
+            let ask = ask.typed::<(&[String],), (Vec<String>,)>(&*store)?;
+            let mut retired = Vec::new();
+            for keys in keys.chunks(KEYS_A_CALL) {
+                retired.extend(ask.call(&mut *store, (keys,))?.0);
+            }
+            Ok(retired)
+        })
+    }
+
+    fn function_of_folding(&mut self, name: &str) -> Option<Func> {
+        function(&mut self.store, &self.instance, "dayfly:replica/folding@0.1.0", name).filter(|_| self.lost.is_none())
     }
 
     /// `changes.watch`; none if the component is earlier than that.

@@ -36,6 +36,8 @@ pub struct ReplicaOptions {
     /// How often the vault is brought up to date while it is awake, in milliseconds: what a kill costs at most, if
     /// nobody else has it. 0: only when it is frozen or leaves.
     pub save_every_ms: u64,
+    /// Keeps the cluster from folding while this replica is a member.
+    pub hold_folding: bool,
 }
 
 impl ReplicaOptions {
@@ -49,6 +51,7 @@ impl ReplicaOptions {
             lease: Lease::Standing { lease_ms: 60_000 },
             vault: None,
             save_every_ms: 10_000,
+            hold_folding: false,
         }
     }
 }

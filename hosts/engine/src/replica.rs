@@ -115,6 +115,9 @@ impl Replica {
             options.config.bootstrap_ms = SERVED_MS;
         }
         let mut instance = runtime.instantiate(world).map_err(StartError::Instance)?;
+        if options.hold_folding {
+            instance.hold_folding().map_err(StartError::Instance)?;
+        }
         let started = instance.start(&options.config).map_err(|error| match error {
             CallError::Refused(reason) => StartError::Config(reason),
             CallError::Lost(lost) => StartError::Instance(lost),

@@ -29,6 +29,7 @@ pub struct Environment {
     pub config: Config,
     pub keys: Keys,
     pub confirm: Confirm,
+    pub hold_folding: bool,
     /// Whether a write waits for others only while an earlier one is under way: unless it is said for how long.
     pub prompt: bool,
     /// For how long a request waits until the replica has the whole database, before it is answered from a part.
@@ -99,12 +100,23 @@ impl Environment {
             _ => Confirm::Broker,
         };
         let fill = Duration::from_secs(variables.number("DAYFLY_FILL_SECONDS", 0, 60)?.unwrap_or(FILL_SECONDS));
+        let hold_folding = variables.switch("DAYFLY_HOLD_FOLDING")?.unwrap_or(false);
         let linger = variables.linger()?;
         let component_dir = variables.get("DAYFLY_COMPONENT_DIR").map(PathBuf::from);
         let [token_keys, cluster_keys] =
             ["DAYFLY_TOKEN_KEYS", "DAYFLY_CLUSTER_KEYS"].map(|name| variables.get(name).map(Secret::from));
         let keys = Keys { cluster: config.cluster.clone(), token_keys, cluster_keys };
-        Ok(Self { broker, config, keys, confirm, prompt: burst_ms.is_none(), fill, linger, component_dir })
+        Ok(Self {
+            broker,
+            config,
+            keys,
+            confirm,
+            hold_folding,
+            prompt: burst_ms.is_none(),
+            fill,
+            linger,
+            component_dir,
+        })
     }
 }
 

@@ -147,6 +147,7 @@ impl Life {
         let options = ReplicaOptions {
             confirm: self.environment.confirm,
             confirm_ms: CONFIRM_MS,
+            hold_folding: self.environment.hold_folding,
             prompt: self.environment.prompt,
             lease: Lease::Granted { first: grant, margin_ms: FREEZE_MARGIN_MS },
             ..ReplicaOptions::standing(self.environment.config.clone())

@@ -20,8 +20,8 @@ use crate::COMPONENT;
 use crate::client::Failure;
 use crate::settings::table::{
     ALLOW_HOST, ALLOW_ORIGIN, AWAKE_SECONDS, BROKER, BURST_MS, CA_FILE, CLUSTER, CLUSTER_KEYS, COMBINE_ABOVE,
-    COMBINE_MS, CONFIRM, FRAME_KIB, INBOX_MIB, LISTEN, LOG, LOG_MIB, QUEUE_TYPE, REPAIR_KIB, RETENTION, SAVE_SECONDS,
-    STORE_MIB, TOKEN_KEYS,
+    COMBINE_MS, CONFIRM, FRAME_KIB, HOLD_FOLDING, INBOX_MIB, LISTEN, LOG, LOG_MIB, QUEUE_TYPE, REPAIR_KIB, RETENTION,
+    SAVE_SECONDS, STORE_MIB, TOKEN_KEYS,
 };
 use crate::settings::{Origin, Values};
 
@@ -93,6 +93,7 @@ pub fn open_to_all(values: &Values) -> Option<String> {
 pub fn options(values: &Values, config: Config) -> ReplicaOptions {
     let mut options = ReplicaOptions::standing(config);
     options.confirm = confirm(values);
+    options.hold_folding = values.switch(&HOLD_FOLDING);
     options.prompt = is_prompt(values);
     options.save_every_ms = (values.seconds(&SAVE_SECONDS) * 1_000.0) as u64;
     options

@@ -45,6 +45,7 @@ mod bindings {
                 import dayfly:replica/api@0.1.0;
                 import dayfly:replica/checkpoint@0.1.0;
                 import dayfly:replica/access@0.1.0;
+                import dayfly:replica/folding@0.1.0;
             }
         ",
         runtime_path: "spin_sdk::wit_bindgen::rt",

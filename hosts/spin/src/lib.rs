@@ -10,4 +10,3 @@ extern crate spin_sdk_7 as spin_sdk;
 mod guest;
 pub mod session;
 pub mod settings;
-pub mod shelf;

@@ -46,6 +46,8 @@ pub struct Settings {
     pub component_hash: String,
     pub confirm: Confirm,
     pub retention_ms: u64,
+    /// Keeps the cluster from folding.
+    pub hold_folding: bool,
     pub frame_bytes: u32,
     pub repair_bytes: u32,
     pub burst_ms: u32,
@@ -101,6 +103,7 @@ impl Settings {
             component_hash: variables.text("component_hash").unwrap_or_default(),
             confirm,
             retention_ms: variables.number("retention", 1, RETENTION_MAX_S, 7_200)? * 1_000,
+            hold_folding: variables.switch("hold_folding")?,
             frame_bytes: variables.small("frame_kib", 4, 1_024, 64, KIB)?,
             repair_bytes: variables.small("repair_kib", 4, 16_384, 256, KIB)?,
             burst_ms: variables.small("burst_ms", 0, 1_000, 5, 1)?,
@@ -143,6 +146,12 @@ impl<F: Fn(&str) -> Option<String>> Variables<F> {
     fn list(&self, name: &str) -> Vec<String> {
         let text = self.text(name).unwrap_or_default();
         text.split(',').map(str::trim).filter(|word| !word.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// Off, unless it is set.
+    fn switch(&self, name: &str) -> Result<bool, String> {
+        self.text(name)
+            .map_or(Ok(false), |text| text.parse().map_err(|_| format!("the variable {name} must be true or false")))
     }
 
     fn number(&self, name: &str, min: u64, max: u64, usual: u64) -> Result<u64, String> {

@@ -136,6 +136,14 @@ impl Vault for DirectoryVault {
         Box::pin(self.blocking(move |directory| directory.store(&parts, &[])))
     }
 
+    fn keys(&self) -> Vec<String> {
+        self.0.contained().keys().map(|name| name.key.clone()).collect()
+    }
+
+    fn remove(&self, keys: Vec<String>) -> BoxFuture<'_, Result<(), VaultError>> {
+        Box::pin(self.blocking(move |directory| directory.remove(&keys)))
+    }
+
     fn refused(&self, part: &Part, reason: &str) -> VaultError {
         let path = self.keep(part).unwrap_or_else(|| self.path().to_owned());
         VaultError::left(format_args!("{} cannot be used: {reason}", path.display()))
@@ -265,6 +273,23 @@ impl Directory {
         let Some(name) = find(&contained, &part.key, hash) else { return false };
         let path = name.within(self.path(), PART);
         file::is_there(&path, part) && fs::hard_link(path, place).is_ok()
+    }
+
+    /// Removes the files of these keys, except those that could not be read.
+    fn remove(&self, keys: &[String]) -> Result<(), VaultError> {
+        let mut contained = self.contained();
+        let names: Vec<Name> =
+            keys.iter().flat_map(|key| of_key(&contained, key)).map(|(name, _)| name.clone()).collect();
+        for name in names {
+            let path = name.within(self.path(), PART);
+            if let Err(error) = fs::remove_file(&path)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                return Err(failed(&path, "cannot be removed", &error));
+            }
+            contained.remove(&name);
+        }
+        Ok(())
     }
 
     /// Removes the files whose parts are stored elsewhere, and the folder if nothing else is in it.

@@ -50,6 +50,9 @@ impl Drive {
         let Some(pieces) = self.instance.pack()? else { return Ok(()) };
         // Where there is no room for another instance, this one goes on.
         let Ok(mut fresh) = self.runtime.instantiate(SystemWorld) else { return Ok(()) };
+        if self.options.hold_folding && fresh.hold_folding().is_err() {
+            return Ok(());
+        }
         match fresh.unpack(&self.options.config, &pieces) {
             Ok(effects) => {
                 self.instance = fresh;

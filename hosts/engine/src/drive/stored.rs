@@ -26,6 +26,8 @@ pub(super) struct Storing {
     pub(super) unread: Arc<[VaultError]>,
     /// What became of the last attempt to store; none before the first.
     pub(super) outcome: Option<Result<(), VaultError>>,
+    /// The `folding.generation` whose retired parts were given to the vault to remove.
+    generation: Option<u64>,
 }
 
 /// Waits for the vault; forever, if it has nothing to do.
@@ -91,12 +93,18 @@ impl Drive {
     pub(super) fn begin_saving(&mut self) -> Result<(), End> {
         let Some(vault) = self.options.vault.as_ref().map(Arc::clone) else { return Ok(()) };
         let saved = self.instance.save(self.saved_version)?;
-        if saved.parts.is_empty() {
+        let generation = self.instance.folding_generation()?;
+        let is_known = self.storing.generation.replace(generation) == Some(generation) && self.saved_version != 0;
+        let retired = if is_known { Vec::new() } else { self.instance.retired(&vault.keys())? };
+        if saved.parts.is_empty() && retired.is_empty() {
             self.saved_version = saved.version;
             self.driver.saved(true, self.clock.now());
         } else {
             // Goes on while the loop waits for something else.
-            let storing = tokio::spawn(async move { vault.store(saved.parts).await });
+            let storing = tokio::spawn(async move {
+                vault.store(saved.parts).await?;
+                if retired.is_empty() { Ok(()) } else { vault.remove(retired).await }
+            });
             self.saving = Some(Box::pin(async move {
                 let ending = |_| Err(VaultError("the process is ending".to_owned()));
                 (saved.version, storing.await.unwrap_or_else(ending))
@@ -114,7 +122,10 @@ impl Drive {
                 let recovered = matches!(self.storing.outcome, Some(Err(_)));
                 self.saved_version = if recovered { 0 } else { version };
             }
-            Err(error) => self.note_vault_error(error),
+            Err(error) => {
+                self.storing.generation = None;
+                self.note_vault_error(error);
+            }
         }
         self.driver.saved(outcome.is_ok(), self.clock.now());
         self.storing.outcome = Some(outcome);

@@ -26,7 +26,21 @@ pub struct Status {
     pub dropped: BTreeMap<String, u64>,
     /// The replicas whose clocks it found to differ from its own by more than is allowed for.
     pub clocks_off: Vec<ClockOff>,
+    /// None: the component is earlier than folding.
+    pub folding: Option<Folding>,
 }
+
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct Folding {
+    folded: u64,
+    until: u64,
+    waits_for: Option<String>,
+    rescued: u64,
+    inherited: u64,
+}
+
+/// What folding may wait for. Each always has a series, so that an alarm can ask for how long it has been 1.
+const FOLDING_WAITS: [&str; 6] = ["member", "clock", "repair", "broker", "agreement", "stored_state"];
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct ClockOff {
@@ -51,6 +65,12 @@ pub struct Observed {
     pub traffic: Traffic,
     /// What it tells of itself; none while it is frozen, or if it did not answer in time.
     pub status: Option<Status>,
+}
+
+impl Observed {
+    fn folding(&self) -> Option<&Folding> {
+        self.status.as_ref()?.folding.as_ref()
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -81,6 +101,14 @@ const FAMILIES: &[Family] = families! {
         "Keys in the store.";
     "dayfly_writers" Greatest, seen => seen.status.as_ref()?.writers as f64;
         "Writers that the context names.";
+    "dayfly_folded_writers" Greatest, seen => seen.folding()?.folded as f64;
+        "Writers that the cluster has folded and forgotten so far.";
+    "dayfly_folded_until_seconds" Greatest, seen => seen.folding()?.until as f64 / 1_000.0;
+        "Writers made before this time, in seconds since 1970, are summed up; 0: none.";
+    "dayfly_rescued_entries_total" Sum, seen => seen.folding()?.rescued as f64;
+        "Entries that the replica wrote again, since their writers were folded while it was cut off.";
+    "dayfly_inherited_writers_total" Sum, seen => seen.folding()?.inherited as f64;
+        "Writer ids that the replica took over from replicas that left.";
     "dayfly_store_bytes" Sum, seen => seen.status.as_ref()?.store_bytes as f64;
         "Memory that the state takes, estimated from counts.";
     "dayfly_unsettled_frames" Sum, seen => seen.report.unsettled as f64;
@@ -156,6 +184,16 @@ pub fn write(page: &mut Exposition, replicas: &[Observed]) {
             if let Some(value) = value {
                 page.sample(name, labels, value);
             }
+        }
+    }
+    let help =
+        "Whether folding waits (1) or not (0), by the reason: member, clock, repair, broker, agreement, stored_state.";
+    page.family("dayfly_folding_waits", Type::Gauge, help);
+    for (labels, group) in groups.iter().filter(|(_, group)| group.iter().any(|seen| seen.folding().is_some())) {
+        for reason in FOLDING_WAITS {
+            let waiting =
+                group.iter().filter_map(Observed::folding).filter(|it| it.waits_for.as_deref() == Some(reason));
+            page.sample("dayfly_folding_waits", &[&labels[..], &[("reason", reason)]].concat(), waiting.count() as f64);
         }
     }
     type Amount = fn(&Volume) -> u64;

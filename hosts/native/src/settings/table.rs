@@ -177,6 +177,9 @@ settings! {
             Default::Told("7200; with --ephemeral 60"), REPLICAS;
             "How long a replica that is not awake is remembered and its inbox kept, in seconds: 1 to 604,800. One that \
              is frozen for longer starts anew. The same in the whole cluster";
+        HOLD_FOLDING: "hold-folding" "true|false", Kind::Switch, Default::Is("false"), REPLICAS;
+            "Keep the whole cluster from folding while this replica is a member: no writer is forgotten, so the state \
+             grows with each replica that writes. For as long as a way back to a version without folding is wanted";
         LOG: "log" "true|false", Kind::Switch, Default::Is("false"), LOGGED;
             "Let the broker keep a log of all writes, from which the database comes back when every replica is dead. \
              The same in the whole cluster";

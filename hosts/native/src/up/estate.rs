@@ -237,6 +237,15 @@ impl Vault for Heir {
         })
     }
 
+    // The folders that others left are cleared as a whole.
+    fn keys(&self) -> Vec<String> {
+        locked(&self.folders).own.as_ref().map(Vault::keys).unwrap_or_default()
+    }
+
+    fn remove(&self, keys: Vec<String>) -> BoxFuture<'_, Result<(), VaultError>> {
+        Box::pin(async move { self.own().await?.remove(keys).await })
+    }
+
     fn refused(&self, part: &Part, reason: &str) -> VaultError {
         let kept: Vec<PathBuf> = self.vaults().iter().filter_map(|vault| vault.keep(part)).collect();
         let path = kept.first().map_or(self.estate.lock.path(), PathBuf::as_path);

@@ -1,6 +1,7 @@
 //! `dayfly experiment`, run as its users run it: real replicas, a modelled world.
 
 mod counts;
+mod month;
 mod page;
 mod tables;
 

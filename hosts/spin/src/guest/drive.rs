@@ -176,8 +176,7 @@ impl Host {
     }
 
     async fn save(self: Rc<Self>) {
-        let has_heard = self.state.borrow().has_heard;
-        let is_stored = !has_heard || self.bundle().await;
+        let is_stored = !self.is_store_outdated() || self.bundle().await;
         self.state.borrow_mut().driver.saved(is_stored, now());
     }
 
@@ -255,7 +254,7 @@ async fn run(errand: Errand, task: Task<Guest>) {
         Task::Retire => host.retire().await,
         _ => {
             host.store_writes().await;
-            if host.state.borrow().has_heard || host.replica().shelf.has_many_writes() {
+            if host.is_store_outdated() || host.replica().shelf.has_many_writes() {
                 host.bundle().await;
             }
         }

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use dayfly_amqp::{Names, Refusal};
 use dayfly_driver::Driver;
+use dayfly_shelf::Shelf;
 
 use super::answer::{Answer, refusal};
 use super::bindings::dayfly::replica::api;
@@ -16,7 +17,6 @@ use super::values::SpinValues;
 use super::writes::{Outcome, Writes};
 use crate::session::Address;
 use crate::settings::{Confirm, Settings};
-use crate::shelf::Shelf;
 
 /// How long the store and the broker have to take a write, in milliseconds.
 const CONFIRM_MS: u64 = 10_000;

@@ -7,20 +7,20 @@ use std::time::Duration;
 
 use dayfly_amqp::{Names, Refusal, Secret};
 use dayfly_driver::Watch;
+use dayfly_shelf::{Loaded, Part, Saved, Shelf};
 use spin_sdk::wasip3::cli::stderr::write_via_stream;
 use spin_sdk::wasip3::wit_stream;
 use spin_sdk::wit_bindgen::spawn;
 
 use super::answer::{Answer, refusal};
 use super::bindings::dayfly::replica::lifecycle::{self, Config};
-use super::bindings::dayfly::replica::{access, checkpoint};
+use super::bindings::dayfly::replica::{access, checkpoint, folding};
 use super::clock::{now, now_ms, pause, random};
 use super::drive::driver;
 use super::host::{Host, Replica, State};
 use super::values::SpinValues;
 use crate::session::Address;
 use crate::settings::Settings;
-use crate::shelf::{Part, Saved, Shelf};
 
 /// How long a newcomer waits to be handed the database, in milliseconds, if somebody serves.
 const BOOTSTRAP_MS: u32 = 1_000;
@@ -31,7 +31,7 @@ const SKEW_MS: u64 = 2_000;
 const SEND_MAX: Duration = Duration::from_secs(5);
 
 /// The variables of the application.
-const VARIABLES: [&str; 23] = [
+const VARIABLES: [&str; 24] = [
     "broker",
     "broker_ca",
     "token_keys",
@@ -42,6 +42,7 @@ const VARIABLES: [&str; 23] = [
     "component_hash",
     "confirm",
     "retention",
+    "hold_folding",
     "frame_kib",
     "repair_kib",
     "burst_ms",
@@ -158,6 +159,9 @@ impl Host {
         // After the inbox is there: what is written from then on comes by it, and what was written before is stored.
         let loaded = replica.shelf.load().await.map_err(|reason| no_replica(&reason))?;
         let config = config(&replica, servers);
+        if replica.settings.hold_folding {
+            folding::hold();
+        }
         let begun = lifecycle::start(&config).map_err(|reason| no_replica(&reason))?;
         self.take(begun.effects);
         self.take_in(loaded);
@@ -173,7 +177,7 @@ impl Host {
     }
 
     /// Hands stored state to the component.
-    fn take_in(&self, loaded: crate::shelf::Loaded) {
+    fn take_in(&self, loaded: Loaded) {
         let replica = self.replica();
         for key in &loaded.broken {
             tell(&format!("what is stored under {key} is broken, and was passed over"));
@@ -237,6 +241,11 @@ impl Host {
         Ok(())
     }
 
+    /// Whether the store may lack what peers sent, or has what is of no use any more.
+    pub fn is_store_outdated(&self) -> bool {
+        self.state.borrow().has_heard || self.replica().shelf.has_retired(folding::retired)
+    }
+
     /// Stores what has changed, unless another task does; whether the store took it.
     pub async fn bundle(&self) -> bool {
         if std::mem::replace(&mut self.state.borrow_mut().is_bundling, true) {
@@ -245,12 +254,12 @@ impl Host {
         let bundling = Bundling(self);
         self.state.borrow_mut().has_heard = false;
         let replica = self.replica();
-        let bundled = replica.shelf.bundle(|since| {
+        let save = |since| {
             let saved = checkpoint::save(since);
             let part = |part: checkpoint::Part| Part { key: part.key, chunk: part.chunk };
             Saved { version: saved.version, parts: saved.parts.into_iter().map(part).collect() }
-        });
-        let bundled = bundled.await;
+        };
+        let bundled = replica.shelf.bundle(save, folding::retired).await;
         drop(bundling);
         if let Err(reason) = &bundled {
             self.state.borrow_mut().has_heard = true;

@@ -1,8 +1,7 @@
 //! Spin's key-value store.
 
+use dayfly_shelf::Values;
 use spin_sdk::key_value::Store;
-
-use crate::shelf::Values;
 
 /// The store of this label; `spin.toml` has to grant it.
 const LABEL: &str = "default";

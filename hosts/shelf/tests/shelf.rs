@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use dayfly_spin::shelf::{BUNDLE_BYTES_MAX, Loaded, Part, Saved, Shelf, Values, WRITES_MAX};
+use dayfly_shelf::{BUNDLE_BYTES_MAX, Loaded, Part, Saved, Shelf, Values, WRITES_MAX};
 use proptest::prelude::*;
 
 type Dots = BTreeMap<(u8, u32), bool>;
@@ -198,7 +198,7 @@ async fn live(stored: Stored, acknowledged: Rc<RefCell<Dots>>, number: u8) {
             // Something from others that is nowhere stored.
             7 => component
                 .join(&Dots::from([((200 + number % 8, u32::try_from(draw(40)).expect("small")), draw(2) == 0)])),
-            _ => drop(shelf.bundle(|since| component.save(since)).await),
+            _ => drop(shelf.bundle(|since| component.save(since), |_| Vec::new()).await),
         }
     }
 }
@@ -252,7 +252,7 @@ fn a_long_life_leaves_few_values_and_little_waste() {
         component.join(&write);
         at_once(shelf.store_write(&encode(&write))).expect("it is stored");
         if shelf.has_many_writes() {
-            bundled += at_once(shelf.bundle(|since| component.save(since))).expect("it is bundled");
+            bundled += at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
         }
     }
     let state: usize = component.dots.len() * 6;
@@ -280,7 +280,7 @@ fn what_the_component_refuses_stays_in_the_store() {
 fn written(shelf: &Shelf<Stored>, writer: u8) {
     let mut component = Component { version: 1, cut: 5, ..Component::default() };
     component.join(&Dots::from([((writer, 1), true)]));
-    at_once(shelf.bundle(|since| component.save(since))).expect("it is bundled");
+    at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
 }
 
 #[test]
@@ -294,7 +294,7 @@ fn stores_with_the_narrowest_bounds_take_keys_and_values_and_former_keys_are_rep
     assert!(loaded.parts.len() + loaded.writes.len() > 0 && loaded.broken.is_empty(), "what an earlier version stored");
     let mut component = Component { version: 1, cut: 5, ..Component::default() };
     component.join(&Dots::from([((1, 1), true), ((2, 1), true)]));
-    at_once(shelf.bundle(|since| component.save(since))).expect("it is bundled");
+    at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
     for key in stored.values.borrow().keys() {
         // What Azure's Cosmos DB refuses in an id.
         assert!(!key.contains(['/', '\\', '?', '#']), "{key}");
@@ -316,6 +316,21 @@ fn what_is_of_others_in_the_same_store_is_left_alone() {
     assert_eq!((loaded.parts.len(), loaded.writes.len(), loaded.broken), (0, 0, vec!["dayfly/c/state/odd".to_owned()]));
     let mut component = Component { version: 1, cut: 5, ..Component::default() };
     component.join(&Dots::from([((1, 1), true)]));
-    at_once(shelf.bundle(|since| component.save(since))).expect("it is bundled");
+    at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
     assert_eq!(stored.values.borrow().len(), foreign.len() + 2, "what is broken may be of a newer version");
+}
+
+#[test]
+fn a_bundle_that_names_a_forgotten_writer_is_replaced() {
+    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Chance(1))), fails: false };
+    let shelf = Shelf::new(stored.clone(), "c", "i");
+    let mut component = Component { version: 1, cut: 5, ..Component::default() };
+    component.join(&Dots::from([((1, 1), true), ((2, 1), true)]));
+    at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
+    component.dots.remove(&(1, 1));
+    let retired = |named: &[String]| named.iter().filter(|writer| *writer == "01").cloned().collect();
+    assert!(shelf.has_retired(retired));
+    at_once(shelf.bundle(|since| component.save(since), retired)).expect("it is bundled");
+    assert!(!shelf.has_retired(retired));
+    assert_eq!(state_of(&stored), Dots::from([((2, 1), true)]));
 }

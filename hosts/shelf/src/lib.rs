@@ -179,22 +179,42 @@ impl<V: Values> Shelf<V> {
         self.known.borrow().values().filter(|value| value.writers.is_none()).count() >= WRITES_MAX
     }
 
-    /// Stores what has changed since it was last called, and bundles what is small. `save` is the component's
-    /// `checkpoint.save`. Returns how many bytes were stored.
+    /// Whether a bundle names a writer that is forgotten. `retired` is the component's `folding.retired`.
+    pub fn has_retired(&self, retired: impl FnOnce(&[String]) -> Vec<String>) -> bool {
+        !self.with_retired(retired).is_empty()
+    }
+
+    /// The keys of such bundles.
+    fn with_retired(&self, retired: impl FnOnce(&[String]) -> Vec<String>) -> Vec<String> {
+        let known = self.known.borrow();
+        let bundles = || known.iter().filter_map(|(key, value)| Some((key, value.writers.as_ref()?)));
+        let named: BTreeSet<String> = bundles().flat_map(|(_, writers)| writers).cloned().collect();
+        let retired = BTreeSet::from_iter(retired(&Vec::from_iter(named)));
+        bundles().filter(|(_, writers)| !writers.is_disjoint(&retired)).map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Stores what has changed since it was last called, and replaces bundles that are small or name a forgotten writer.
+    /// `save` and `retired` are the component's `checkpoint.save` and `folding.retired`. Returns how many bytes were stored.
     ///
     /// # Errors
     /// The store fails. Nothing is lost: what was not stored is stored the next time.
-    pub async fn bundle(&self, mut save: impl FnMut(u64) -> Saved) -> Result<usize, String> {
+    pub async fn bundle(
+        &self,
+        mut save: impl FnMut(u64) -> Saved,
+        retired: impl FnOnce(&[String]) -> Vec<String>,
+    ) -> Result<usize, String> {
         let changed = save(self.version.get());
+        let outdated = self.with_retired(retired);
         let has_writes = self.known.borrow().values().any(|value| value.writers.is_none());
-        if changed.parts.is_empty() && !has_writes && !self.replaces_all.get() {
+        if changed.parts.is_empty() && outdated.is_empty() && !has_writes && !self.replaces_all.get() {
             self.version.set(changed.version);
             return Ok(0);
         }
-        // Both calls see the same state: nothing is awaited between them.
+        // All calls see the same state: nothing is awaited between them.
         let Saved { version, parts } = save(0);
         let live = parts.iter().map(Part::stored_bytes).sum();
-        let merged = self.merged(live, changed.parts.iter().map(Part::stored_bytes).sum());
+        let mut merged = self.merged(live, changed.parts.iter().map(Part::stored_bytes).sum());
+        merged.extend(outdated);
         let mut writers: BTreeSet<String> = changed.parts.iter().map(|part| part.writer().to_owned()).collect();
         writers.extend(merged.iter().filter_map(|key| self.known.borrow()[key].writers.clone()).flatten());
         let mut stored = 0;
