@@ -13,11 +13,11 @@ mod bindings {
 mod conversion;
 mod memory;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use bindings::exports::dayfly::replica::types::Effects;
 use bindings::exports::dayfly::replica::{
-    access, api, bursts, changes, checkpoint, inbox, lifecycle, moving, outbox, overlay,
+    access, api, bursts, changes, checkpoint, folding, inbox, lifecycle, moving, outbox, overlay,
 };
 use dayfly_core::api::{Gate, Pass};
 use dayfly_core::effect::Receipt;
@@ -33,6 +33,8 @@ thread_local! {
     static REPLICA: RefCell<Option<Replica>> = const { RefCell::new(None) };
     /// None: no request needs a token.
     static GATE: RefCell<Option<Gate>> = const { RefCell::new(None) };
+    /// Whether the replica is to keep the cluster from folding.
+    static HOLDS_FOLDING: Cell<bool> = const { Cell::new(false) };
     /// Kept until the replica starts.
     static CLUSTER_KEYS: RefCell<Option<ClusterKeys>> = const { RefCell::new(None) };
 }
@@ -168,6 +170,21 @@ impl checkpoint::Guest for Component {
     }
 }
 
+impl folding::Guest for Component {
+    fn hold() {
+        HOLDS_FOLDING.set(true);
+        REPLICA.with_borrow_mut(|replica| replica.iter_mut().for_each(Replica::hold_folding));
+    }
+
+    fn generation() -> u64 {
+        with_replica(|replica, _| replica.folding_generation())
+    }
+
+    fn retired(keys: Vec<String>) -> Vec<String> {
+        with_replica(|replica, _| keys.into_iter().filter(|key| replica.is_part_retired(key)).collect())
+    }
+}
+
 impl overlay::Guest for Component {
     fn set_neighbours(neighbours: Vec<String>, interval_ms: u32) -> Result<Effects, String> {
         let set = with_replica(|replica, turn| replica.set_neighbours(&neighbours, interval_ms, turn));
@@ -189,6 +206,9 @@ fn begin(
         }
         let (mut replica, effects) = with_turn(make)?;
         replica.set_cluster_keys(CLUSTER_KEYS.take().unwrap_or_default());
+        if HOLDS_FOLDING.get() {
+            replica.hold_folding();
+        }
         let (name, incarnation) = (replica.name().to_owned(), replica.incarnation());
         *cell = Some(replica);
         Ok(lifecycle::Started { name, incarnation, effects: effects.into() })

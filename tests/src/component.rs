@@ -125,6 +125,11 @@ impl TwinLife {
 }
 
 impl Life for TwinLife {
+    fn hold_folding(&mut self) -> Result<()> {
+        self.instance.hold_folding()?;
+        self.twin.hold_folding()
+    }
+
     fn name(&self) -> String {
         self.name.clone()
     }

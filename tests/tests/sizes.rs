@@ -111,7 +111,7 @@ fn a_store_knows_about_how_large_it_is() {
 }
 
 fn write(store: &mut Store, writer: u64, key: &str, data_type: DataType, operation: &Operation) {
-    let writer = WriterId::fresh(Era(60_000), &mut || dayfly_core::digest::mix(writer + 1));
+    let writer = WriterId::fresh(Era(60_000).start(), &mut || dayfly_core::digest::mix(writer + 1));
     let mut write = Write::begin(store, writer, usize::MAX / 2);
     types::apply(&mut write, key, data_type, operation, Stamp(0)).expect("there is room");
     write.commit();

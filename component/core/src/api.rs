@@ -38,7 +38,7 @@ pub(crate) use look::{Look, Part};
 pub(crate) use page::{KeysPage, MembersPage, ValuesPage};
 pub use token::{TOKEN_MAX_WRITERS, Token};
 pub(crate) use view::{
-    ClockView, CombiningView, DroppedView, LogView, MemberView, RepairView, StatusView, TrafficView,
+    ClockView, CombiningView, DroppedView, FoldingView, LogView, MemberView, RepairView, StatusView, TrafficView,
 };
 
 /// A request that has the right form.

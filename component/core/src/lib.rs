@@ -13,6 +13,7 @@
 //! - `member`: who the replicas are, and who is awake.
 //! - `spread`: how new writes reach all replicas.
 //! - `repair`: how replicas find out what they lack, and get it.
+//! - `fold`: which old writers may be summed up and forgotten.
 //! - `replica`: one replica, made of all these.
 //!
 //! The files beside them are the contract with the host and its clients. docs/internals/architecture.md has the map.
@@ -20,6 +21,7 @@
 pub mod api;
 pub mod config;
 pub mod effect;
+mod fold;
 pub mod http;
 mod ids;
 pub mod member;

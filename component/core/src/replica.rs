@@ -3,18 +3,22 @@
 mod comparing;
 mod corrections;
 mod deadlines;
+mod folding;
 mod former_totals;
+mod identity;
 mod incoming;
 mod joining;
 mod members;
 mod moving;
 mod near;
+mod outage;
 mod outgoing;
 mod repairing;
 mod requests;
 mod sealing;
 mod spreading;
 mod stored;
+mod tokens;
 mod watching;
 
 use crate::api::{self, Answer, DroppedView, TrafficView};
@@ -39,7 +43,10 @@ use crate::wire::frame::Body;
 use crate::wire::tally::Tally;
 use corrections::Corrections;
 use deadlines::Deadline;
+use folding::Folding;
 use former_totals::FormerTotals;
+use identity::Spares;
+use outage::Outage;
 pub use sealing::KeyState;
 use sealing::Sealing;
 use watching::Watches;
@@ -50,9 +57,6 @@ const STILL_MS: u64 = 1_000;
 const CATCH_UP_MS: u64 = 3_000;
 /// How long after waking a replica sends its root: time to drain its inbox, and less than a repair of the others waits.
 const WAKE_BEAT_MS: u64 = 250;
-/// How long a writer id is used, so that its era tells when it wrote.
-const WRITER_MAX_MS: u64 = 3_600_000;
-
 /// A live replica.
 pub struct Replica {
     config: Config,
@@ -62,7 +66,10 @@ pub struct Replica {
     recent_roots: RecentRoots,
     members: Members,
     clock: Clock,
-    writer: Option<OwnWriter>,
+    writer: Option<WriterId>,
+    spares: Spares,
+    folding: Folding,
+    outage: Outage,
     former_totals: FormerTotals,
     corrections: Corrections,
     outbox: Outbox,
@@ -110,13 +117,6 @@ pub struct Replica {
     counts: Counts,
 }
 
-/// The writer id that this incarnation uses.
-#[derive(Clone, Copy, Debug)]
-struct OwnWriter {
-    id: WriterId,
-    made: Timestamp,
-}
-
 /// What `/v1/status` counts.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
@@ -128,6 +128,8 @@ struct Counts {
     combined: u64,
     redone: u64,
     redo_refused: u64,
+    rescued: u64,
+    inherited: u64,
 }
 
 impl Replica {
@@ -143,6 +145,9 @@ impl Replica {
             members: Members::new(config.retention_ms, config.skew_ms),
             clock: Clock::default(),
             writer: None,
+            spares: Spares::default(),
+            folding: Folding::default(),
+            outage: Outage::default(),
             former_totals: FormerTotals::new(config.store_bytes),
             corrections: Corrections::default(),
             outbox: Outbox::default(),
@@ -214,9 +219,8 @@ impl Replica {
         self.is_to_catch_up = !was_awake;
         self.tell_loading_at = None;
         if std::mem::take(&mut self.has_left) {
-            // The farewell was that of the incarnation, so a new one begins, with a new writer id.
+            // The farewell was that of the incarnation, so a new one begins.
             self.incarnation = turn.now.0.max(self.incarnation + 1);
-            self.writer = None;
         }
         self.awake_until = awake_until.min(turn.now.plus_ms(LEASE_MAX_MS)).max(turn.now);
         let own = self.record();
@@ -278,6 +282,7 @@ impl Replica {
     pub fn leave(&mut self, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
         self.send_waiting(turn);
+        self.hand_over_writers(turn);
         self.log.abandon();
         self.is_awake = false;
         self.has_left = true;
@@ -308,6 +313,7 @@ impl Replica {
     pub fn settle(&mut self, receipts: &[Receipt], turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
         for receipt in receipts {
+            self.note_verdict(receipt.verdict, turn.now);
             if let Some(gone) = self.outbox.settle(*receipt, turn.now) {
                 self.lose(&gone, turn);
             }
@@ -328,6 +334,7 @@ impl Replica {
             self.store.keep_counters(Timestamp(0));
         }
         self.begin(turn);
+        self.follow_ledger();
         let (mut answer, after) = match api::parse(request).and_then(|call| self.answer(call, turn)) {
             Ok(answered) => answered,
             Err(refusal) => (Answer::refusal(&refusal), None),
@@ -418,11 +425,15 @@ impl Replica {
             && self.log.first_message().is_none()
             && self.to_redo.is_empty()
             && self.corrections.due.is_none()
+            && (self.folding.probe.is_none() || !self.may_fold())
     }
 
     /// Ends a call: what the host has to do.
     fn effects(&mut self, turn: &mut Turn<'_>) -> Effects {
         self.plan_corrections(turn);
+        if !self.frames.is_empty() {
+            self.outage.note_publish(turn.now);
+        }
         let next_tick = self.next_tick(turn.now);
         self.wants_call = next_tick.filter(|_| self.is_awake);
         let open = [self.gathering.first_message(), self.outbox.first_message(), self.log.first_message()];

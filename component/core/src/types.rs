@@ -90,6 +90,7 @@ pub fn empty_value(data_type: DataType) -> &'static str {
         | DataType::IVar
         | DataType::Expiry
         | DataType::Baseline
-        | DataType::Repeat => "null",
+        | DataType::Repeat
+        | DataType::Fold => "null",
     }
 }

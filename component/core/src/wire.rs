@@ -5,6 +5,7 @@ pub mod brief;
 pub mod chunk;
 pub mod formats;
 pub mod frame;
+pub mod handover;
 pub mod record;
 pub mod repair;
 pub mod roster;

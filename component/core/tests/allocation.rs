@@ -180,6 +180,8 @@ fn kind(bytes: &[u8]) -> (usize, usize) {
         Body::Share(_) => (6, 0),
         Body::Combined(..) => (7, 0),
         Body::SnapshotDue => (8, 0),
+        Body::Probe(_) => (11, 0),
+        Body::Handover(_) => (12, 0),
         Body::Link(_) => (9, 0),
         Body::Near(_) => (10, 0),
     }

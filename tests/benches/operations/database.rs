@@ -26,7 +26,7 @@ pub const CHANCE: u64 = 0x1234_5678_9abc_def0;
 
 /// The writer that the subject itself is.
 pub fn own_writer() -> WriterId {
-    WriterId::fresh(Era::at(NOW), &mut || CHANCE)
+    WriterId::fresh(NOW, &mut || CHANCE)
 }
 
 /// The database's writers, the subject's own first.

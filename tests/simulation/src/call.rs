@@ -24,7 +24,10 @@ impl Cluster<'_> {
         let now = Timestamp(self.now.saturating_add_signed(offset_ms));
         self.trace.call(id.0, "start", now.0);
         let started = self.maker.start(&config, now, chance)?;
-        let (life, effects) = started.map_err(|refusal| anyhow::anyhow!("a start was refused: {refusal}"))?;
+        let (mut life, effects) = started.map_err(|refusal| anyhow::anyhow!("a start was refused: {refusal}"))?;
+        if !self.plan.folds {
+            life.hold_folding()?;
+        }
         let name = life.name();
         self.tell(|| format!("{name} starts as node {}, clock {offset_ms:+}", id.0));
         self.nodes.push(Node {

@@ -117,6 +117,8 @@ pub struct Cluster<'m> {
     pub(super) is_blocked: bool,
     /// Whether platform and clients do what comes to their mind.
     pub is_stormy: bool,
+    /// The nodes that cannot reach the broker.
+    pub(super) cut_off: BTreeSet<NodeId>,
     pub(super) owners: BTreeMap<String, NodeId>,
     /// When the last frame from a node to a queue arrives.
     pub(super) arrivals: BTreeMap<(NodeId, Option<String>), u64>,
@@ -143,7 +145,7 @@ impl<'m> Cluster<'m> {
             broker: Broker::new(bounds),
             chance: Chance::new(seed, "platform"),
             client: Client::new(seed),
-            witness: Some(Witness::default()),
+            witness: (!plan.folds).then(Witness::default),
             trace: Trace::default(),
             filter: None,
             gate: None,
@@ -156,6 +158,7 @@ impl<'m> Cluster<'m> {
             falls: 0,
             is_blocked: false,
             is_stormy: false,
+            cut_off: BTreeSet::new(),
             owners: BTreeMap::new(),
             arrivals: BTreeMap::new(),
             events: BTreeMap::new(),

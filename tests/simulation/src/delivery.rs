@@ -173,6 +173,9 @@ impl Cluster<'_> {
 
     /// A node's link to the broker comes about, if there is none.
     pub(super) fn attach(&mut self, id: NodeId) {
+        if self.cut_off.contains(&id) {
+            return;
+        }
         let (now, retention) = (self.time(), Duration::from_millis(self.plan.config.retention_ms));
         let node = &self.nodes[id.0];
         self.owners.insert(node.name.clone(), id);
@@ -228,6 +231,19 @@ impl Cluster<'_> {
         (0..self.nodes.len()).for_each(|id| self.expect_pump(NodeId(id)));
     }
 
+    /// A node loses the broker: it receives nothing, and its publishes fail.
+    pub fn disconnect(&mut self, id: NodeId) {
+        self.cut_off.insert(id);
+        self.detach(id);
+    }
+
+    /// It reaches the broker again.
+    pub fn reconnect(&mut self, id: NodeId) {
+        self.cut_off.remove(&id);
+        self.attach(id);
+        self.combine(id, true);
+    }
+
     pub(super) fn pump(&mut self, id: NodeId) {
         let node = &mut self.nodes[id.0];
         node.is_pumping = false;
@@ -249,7 +265,7 @@ impl Cluster<'_> {
             let summary = summary(&body, &self.plan.config.cluster);
             format!("{} publishes {summary} to {:?}", self.node(id).name, frame.route)
         });
-        let is_refused = self.gate.as_mut().is_some_and(|gate| !gate(id, frame));
+        let is_refused = self.cut_off.contains(&id) || self.gate.as_mut().is_some_and(|gate| !gate(id, frame));
         let fails = is_refused || self.happens(self.plan.failure);
         let mut verdict = if fails { Verdict::Failed } else { Verdict::Confirmed };
         // A connection that broke may have carried the frame before.

@@ -47,7 +47,9 @@ pub fn deed(chance: &mut Chance, data_type: DataType, deletes: bool, depth: u32)
             };
             Deed::Update(names.into_iter().map(field).collect())
         }
-        DataType::Expiry | DataType::Baseline | DataType::Repeat => unreachable!("no key has this type"),
+        DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold => {
+            unreachable!("no key has this type")
+        }
     }
 }
 

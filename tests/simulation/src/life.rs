@@ -48,6 +48,9 @@ pub trait Life {
         interval_ms: u32,
     ) -> Result<Result<Effects, String>>;
 
+    /// `folding.hold`.
+    fn hold_folding(&mut self) -> Result<()>;
+
     /// The replica's state, where there is a way to look into it.
     fn store(&self) -> Option<&Store> {
         None
@@ -87,6 +90,7 @@ struct Moving {
     ticks: u64,
     /// It has not been saved since: its versions have begun anew.
     has_just_moved: bool,
+    holds_folding: bool,
 }
 
 /// A replica tries to move at every so many ticks.
@@ -101,7 +105,7 @@ impl Maker for CoreMaker {
 impl Maker for MovingMaker {
     fn start(&self, config: &Config, now: Timestamp, chance: Chance) -> Result<Started> {
         let moves = Arc::clone(&self.moves);
-        let moving = Moving { config: config.clone(), moves, ticks: 0, has_just_moved: false };
+        let moving = Moving { config: config.clone(), moves, ticks: 0, has_just_moved: false, holds_folding: false };
         Ok(CoreLife::start(config, now, chance, Some(moving)))
     }
 }
@@ -126,6 +130,9 @@ impl CoreLife {
         let (moved, _) = unpacked.map_err(|refusal| anyhow::anyhow!("it cannot move: {refusal}"))?;
         anyhow::ensure!(moved.store().root() == replica.store().root(), "its state is another after it has moved");
         *replica = moved;
+        if moving.holds_folding {
+            replica.hold_folding();
+        }
         moving.has_just_moved = true;
         moving.moves.fetch_add(1, Ordering::Relaxed);
         Ok(())
@@ -138,6 +145,12 @@ impl CoreLife {
 }
 
 impl Life for CoreLife {
+    fn hold_folding(&mut self) -> Result<()> {
+        self.moving.iter_mut().for_each(|moving| moving.holds_folding = true);
+        self.replica.hold_folding();
+        Ok(())
+    }
+
     fn name(&self) -> String {
         self.replica.name().to_owned()
     }

@@ -60,6 +60,8 @@ pub struct Plan {
     pub batch: u64,
     /// How long a host takes to look into an inbox, at most.
     pub poll_ms: u64,
+    /// Whether replicas fold. The witness follows each dot, so such runs are judged by their values alone.
+    pub folds: bool,
     /// The configuration of all.
     pub config: Config,
     /// How often replicas speak to their neighbours in an overlay; none: they speak to everyone.
@@ -106,6 +108,7 @@ impl Plan {
             poll_ms: 3,
             config,
             overlay_ms: None,
+            folds: false,
         };
         // Drawn last, so that these do not change what a seed is like otherwise.
         if pick(&[0, 0, 1]) == 1 {
@@ -158,6 +161,7 @@ impl Plan {
             poll_ms: 3,
             config: Config::usual("simulated"),
             overlay_ms: None,
+            folds: false,
         }
     }
 

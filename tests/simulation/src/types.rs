@@ -139,7 +139,7 @@ impl Content {
             DataType::EwFlag | DataType::DwFlag => payload.first().map(|said| Self::Flag(*said == 1)),
             DataType::MaxRegister | DataType::MinRegister => text(payload).map(Self::Number),
             DataType::Baseline => Baseline::parse(payload).ok().map(|it| Self::Baseline(it.leaf, it.up_to, it.total)),
-            DataType::Map | DataType::Expiry | DataType::Repeat => None,
+            DataType::Map | DataType::Expiry | DataType::Repeat | DataType::Fold => None,
         }
     }
 

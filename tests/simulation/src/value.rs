@@ -43,7 +43,8 @@ pub fn of_nothing(data_type: DataType) -> Value {
         | DataType::IVar
         | DataType::Expiry
         | DataType::Baseline
-        | DataType::Repeat => Value::Null,
+        | DataType::Repeat
+        | DataType::Fold => Value::Null,
     }
 }
 
@@ -106,7 +107,7 @@ fn of_cell(leaf: DataType, entries: &[(Dot, Content)]) -> Value {
             let extreme = numbers.max_by(|(a, _), (b, _)| (sign * a).total_cmp(&(sign * b)));
             parse(extreme.expect("a cell has entries").1)
         }
-        DataType::Map | DataType::Expiry | DataType::Baseline | DataType::Repeat => {
+        DataType::Map | DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold => {
             unreachable!("it has no value of its own")
         }
     }

@@ -189,7 +189,13 @@ impl Witness {
                     }
                 }
                 Body::Ask(_) | Body::Near(_) => mind.near.extend(self.near.get(body).cloned()),
-                Body::Share(_) | Body::Beat | Body::Wake | Body::Members(_) | Body::SnapshotDue => {}
+                Body::Share(_)
+                | Body::Beat
+                | Body::Wake
+                | Body::Members(_)
+                | Body::SnapshotDue
+                | Body::Probe(_)
+                | Body::Handover(_) => {}
             }
         }
         Ok(())
@@ -499,7 +505,13 @@ impl Witness {
             Body::Combined(_) => self.tallied.get(bytes),
             // Only who knows its writers understands it.
             Body::Link(_) | Body::Near(_) => None,
-            Body::Beat | Body::Wake | Body::Ask(_) | Body::Members(_) | Body::SnapshotDue => None,
+            Body::Beat
+            | Body::Wake
+            | Body::Ask(_)
+            | Body::Members(_)
+            | Body::SnapshotDue
+            | Body::Probe(_)
+            | Body::Handover(_) => None,
         }
     }
 
@@ -582,7 +594,13 @@ impl Witness {
                 self.near.insert(frame.body.clone(), self.minds[scene.node].view.clone().into());
                 false
             }
-            Body::Beat | Body::Wake | Body::Ask(_) | Body::Members(_) | Body::SnapshotDue => false,
+            Body::Beat
+            | Body::Wake
+            | Body::Ask(_)
+            | Body::Members(_)
+            | Body::SnapshotDue
+            | Body::Probe(_)
+            | Body::Handover(_) => false,
         };
         let fits = matches!(
             (&decoded.body, &frame.route),

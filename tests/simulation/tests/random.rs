@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use dayfly_simulation::life::MovingMaker;
 use dayfly_simulation::run::{run_all, run_twice};
 
-fn number(variable: &str) -> Option<u64> {
+pub fn number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|text| text.parse().expect("the variable holds a number"))
 }
 

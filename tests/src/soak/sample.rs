@@ -40,6 +40,8 @@ pub struct Sample {
     pub entries: u64,
     /// Writers that a replica has seen.
     pub writers: u64,
+    /// Writers that the cluster has folded and forgotten.
+    pub folded: u64,
 }
 
 impl Sample {
@@ -90,6 +92,7 @@ impl Sample {
         let status = fleet.ask(&target, &get_request("/v1/status"))?.json()?;
         let number = |name: &str| status[name].as_u64().with_context(|| format!("no {name}: {status}"));
         (self.members, self.entries, self.writers) = (number("members")?, number("entries")?, number("writers")?);
+        self.folded = status["folding"]["folded"].as_u64().context("the status tells nothing of folding")?;
         Ok(())
     }
 }
@@ -144,7 +147,7 @@ fn memory_of_one(early_kib: u64) -> u64 {
 const MEMORY_OF_ONE: &str = "an eighth and 6 MiB above the first third: state is as large as before, pages are taken in turn, \
                              and the id of each life that wrote takes some 100 bytes";
 
-const MEASURES: [Measure; 10] = [
+const MEASURES: [Measure; 11] = [
     Measure {
         what: "memory of the native replica that is never killed, KiB",
         of: |sample| sample.first_native_kib,
@@ -203,8 +206,9 @@ const MEASURES: [Measure; 10] = [
         what: "writers",
         of: |sample| sample.writers,
         bound: None,
-        reason: "not judged: each life that writes takes one, and this version keeps all",
+        reason: "not judged: those that wrote during an outage are kept for a week",
     },
+    Measure { what: "folded writers", of: |sample| sample.folded, bound: None, reason: "they take no memory" },
 ];
 
 /// The queue of a life is there for the retention after its end, and a sample is taken each minute.

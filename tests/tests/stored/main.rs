@@ -40,6 +40,7 @@ fn trials(fixture: Fixture) -> Vec<Trial> {
     vec![
         trial("up_opens_the_folder", open::folder_by_up),
         trial("node_opens_each_replicas_folder", open::folder_by_node),
+        trial("the_folder_is_folded_and_opens_again", open::folded),
         trial("a_node_that_finds_nobody_reads_the_log", open::log),
         trial("an_application_starts_from_its_store", open::spin),
     ]

@@ -1,6 +1,8 @@
 //! Opens what was stored, each in every way in which a user would.
 
+use std::collections::BTreeSet;
 use std::env;
+use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -51,6 +53,34 @@ pub fn folder_by_up(fixture: &Fixture) -> Result<()> {
     await_agreement(&urls)?;
     urls.iter().try_for_each(|url| fixture.compare(url))?;
     program.end().map(|_| ())
+}
+
+/// Its writers are folded, their files go, and the values stay.
+pub fn folded(fixture: &Fixture) -> Result<()> {
+    let data = Copied::of(&fixture.path("data"))?;
+    let before = parts_in(&data.0)?;
+    let arguments = ["--data", data.path()?, "--replicas", "1", "--retention", "4"];
+    let program = Program::up(&arguments)?;
+    // Old state waits twelve retentions for later state to come back, and two more to be folded.
+    let until = Instant::now() + 4 * PATIENCE;
+    let status = || Client::new(program.url())?.get("/v1/status")?.json();
+    while status()?["folding"]["folded"].as_u64().unwrap_or(0) == 0 {
+        ensure!(Instant::now() < until, "nothing is folded: {}", status()?);
+        std::thread::sleep(10 * POLL);
+    }
+    fixture.compare(program.url())?;
+    program.end()?;
+    ensure!(!before.is_subset(&parts_in(&data.0)?), "all files of before are still there");
+    let program = Program::up(&arguments)?;
+    await_agreement(&[program.url().to_owned()])?;
+    fixture.compare(program.url())?;
+    program.end().map(|_| ())
+}
+
+/// The names of the parts in the folders of all replicas.
+fn parts_in(data: &Path) -> Result<BTreeSet<OsString>> {
+    let files = fs::read_dir(data)?.flatten().filter_map(|folder| fs::read_dir(folder.path()).ok()).flatten().flatten();
+    Ok(files.map(|file| file.file_name()).filter(|name| name.as_encoded_bytes().ends_with(b".part")).collect())
 }
 
 fn await_agreement(urls: &[String]) -> Result<()> {

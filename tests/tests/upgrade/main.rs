@@ -42,6 +42,7 @@ fn trials(earlier: &Arc<Earlier>) -> Vec<Trial> {
     vec![
         trial("is_the_component_that_its_pin_says", stories::is_pinned),
         trial("what_earlier_would_drop_is_refused", stories::formats),
+        trial("folding_waits_until_earlier_is_gone", stories::folding),
         trial("present_is_filled_by_earlier", |earlier| stories::newcomers(earlier, Before)),
         trial("earlier_is_filled_by_present", |earlier| stories::newcomers(earlier, Now)),
         trial("losses_are_repaired_both_ways", stories::losses),

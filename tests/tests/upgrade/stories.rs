@@ -6,9 +6,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use dayfly_engine::contract::Config;
+use dayfly_engine::contract::{Config, Request};
 use dayfly_engine::{MemoryVault, Replica};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::runtime::Runtime as Tokio;
 
 use crate::cluster::{Cluster, Side, config, post};
@@ -94,6 +94,35 @@ pub fn formats(earlier: &Earlier) -> Result<()> {
             }
         }
         Ok(())
+    })
+}
+
+/// Nothing is folded while an earlier version is a member, awake or frozen.
+pub fn folding(earlier: &Earlier) -> Result<()> {
+    const RETENTION: Duration = Duration::from_secs(6);
+    play(async {
+        let mut cluster = Cluster::new(earlier, Config { retention_ms: RETENTION.as_millis() as u64, ..config() });
+        let mut written = Written::new();
+        let before = cluster.start(Side::Earlier).await?;
+        let (one, other) = (cluster.start(Side::Present).await?, cluster.start(Side::Present).await?);
+        let folding = async || -> Result<Value> {
+            let answer = one.invoke(Request { method: "GET".into(), ..post("/v1/status", "") }).await?;
+            Ok(serde_json::from_slice::<Value>(&answer.body)?["folding"].take())
+        };
+        write(&cluster, &mut written, &[&one, &other], FEW).await?;
+        tokio::time::sleep(RETENTION * 3 / 2).await;
+        compare(&cluster, &written).await?;
+        cluster.freeze(&before).await?;
+        let held = folding().await?;
+        ensure!(held["waits_for"] == "member" && held["member"] == before.name(), "{held}");
+        cluster.thaw(&before).await?;
+        cluster.leave(&before).await?;
+        let until = Instant::now() + PATIENCE;
+        while folding().await?["until"] == 0 {
+            ensure!(Instant::now() < until, "nothing is folded: {}", folding().await?);
+            tokio::time::sleep(STEP).await;
+        }
+        compare(&cluster, &written).await
     })
 }
 

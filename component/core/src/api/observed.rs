@@ -28,6 +28,10 @@ pub fn token<'k>(
 ) -> Option<String> {
     let mut observed = Observed::default();
     for (cell, found) in keys.into_iter().flat_map(|(name, data_type)| store.cells_of_key(name, data_type)) {
+        if cell.leaf == DataType::Fold {
+            continue;
+        }
+        let sums = if cell.leaf.is_counter() { store.sums_in_force(cell) } else { Vec::new() };
         for entry in store.entries(found) {
             let dot = store.dot(entry);
             // A token covers all earlier dots of its writers, so it ends before the first gap.
@@ -36,7 +40,10 @@ pub fn token<'k>(
             }
             let is_total = cell.leaf.is_counter() && store.entry_of_writer(found, dot.writer) == Some(entry);
             if is_total && observed.covers(dot) {
-                observed.totals.insert((dot.writer, cell.hash()), total::amount(cell.leaf, store.payload(entry)));
+                let summed = sums.iter().find(|sum| sum.anchor == dot.writer).map_or(0, |sum| sum.totals);
+                let total = total::amount(cell.leaf, store.payload(entry)) + summed;
+                u64::try_from(total.unsigned_abs()).ok()?;
+                observed.totals.insert((dot.writer, cell.hash()), total);
             }
             if observed.writers.len() > WRITERS_MAX || observed.totals.len() > TOTALS_MAX {
                 return None;

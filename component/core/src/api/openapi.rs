@@ -98,7 +98,9 @@ fn value_and_bound(data_type: DataType) -> (&'static str, Option<&'static str>) 
         DataType::LwwRegister | DataType::IVar => ("Value", Some("Value")),
         DataType::EwFlag | DataType::DwFlag => ("Boolean", Some("Boolean")),
         DataType::Map => ("Map", None),
-        DataType::Expiry | DataType::Baseline | DataType::Repeat => unreachable!("no key has this type"),
+        DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold => {
+            unreachable!("no key has this type")
+        }
     }
 }
 

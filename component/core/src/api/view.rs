@@ -52,6 +52,7 @@ pub struct StatusView<'a> {
     pub dropped: DroppedView,
     pub combining: CombiningView,
     pub log: LogView,
+    pub folding: FoldingView<'a>,
     pub sent: TrafficView,
     pub received: TrafficView,
 }
@@ -81,6 +82,17 @@ pub struct LogView {
     pub snapshot: u64,
     pub written: u64,
     pub replaying: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct FoldingView<'a> {
+    pub folded: u64,
+    pub until: u64,
+    pub waits_for: Option<&'static str>,
+    pub member: Option<&'a str>,
+    pub offline: u64,
+    pub rescued: u64,
+    pub inherited: u64,
 }
 
 /// Frames, by why they were dropped.

@@ -2,7 +2,7 @@
 //!
 //! A dot's share is its writer's id times a well-mixed word that its number gives: the multilinear hash of Carter and Wegman
 //! (*Universal classes of hash functions*, 1979) with the ids, which are random, as its keys. So two states of the same writers
-//! share a root by a chance of some 2^-96, whatever the writers did. It is no defence against a replica that lies, which could as
+//! share a root by a chance of some 2^-64, whatever the writers did. It is no defence against a replica that lies, which could as
 //! well write what it wants.
 
 use crate::ids::dot::WriterId;

@@ -33,6 +33,11 @@ impl Clocks {
         self.seen.retain(|name, (_, at)| is_there(name) && now.since_ms(*at) < 2 * SAMPLE_MS);
     }
 
+    /// A replica whose offset was found to be greater than this, no longer ago than that.
+    pub fn lately_off(&self, by_ms: u64, now: Timestamp) -> Option<&str> {
+        self.off_by_more_than(by_ms).map(|(name, _)| name).find(|name| now.since_ms(self.seen[*name].1) < by_ms)
+    }
+
     /// The replicas whose offset is greater than this, with the offset.
     pub fn off_by_more_than(&self, skew_ms: u64) -> impl Iterator<Item = (&str, i64)> {
         let seen = self.seen.iter().map(|(name, (ahead_ms, _))| (&**name, *ahead_ms));

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use super::Replica;
 use super::deadlines::Deadline;
 use super::requests::Made;
-use crate::ids::dot::Dot;
+use crate::ids::dot::{Dot, WriterId};
 use crate::refusal::Refusal;
 use crate::spread::outbox::Written;
 use crate::store::Write;
@@ -37,7 +37,7 @@ impl Replica {
     /// Takes up what the store has noticed while it joined.
     pub(super) fn plan_corrections(&mut self, turn: &mut Turn<'_>) {
         let mut keys = self.store.take_repeated_keys();
-        let is_own = |(last, _): &(Dot, Effect)| self.writer.is_some_and(|own| own.id == last.writer);
+        let is_own = |(last, _): &(Dot, Effect)| self.writer == Some(last.writer);
         while let Some(key) = keys.pop_first() {
             if once::repetitions(&self.store, &key).iter().any(is_own) {
                 self.corrections.due = Some(turn.now);
@@ -96,11 +96,22 @@ impl Replica {
 
     /// Writes without a request, also into a full store. What is refused changes nothing.
     pub(super) fn correct(&mut self, run: impl Fn(&mut Write<'_>) -> Result<(), Refusal>, turn: &mut Turn<'_>) {
+        let writer = self.own_writer(turn);
+        self.write_as(writer, run, turn);
+    }
+
+    /// The same under this id.
+    pub(super) fn write_as(
+        &mut self,
+        writer: WriterId,
+        run: impl Fn(&mut Write<'_>) -> Result<(), Refusal>,
+        turn: &mut Turn<'_>,
+    ) {
         let run = |write: &mut Write<'_>, _| {
             write.lift_limit();
             run(write)
         };
-        if let Ok((Some(Made { dots, wire_bytes }), ())) = self.transact(None, run, turn) {
+        if let Ok((Some(Made { dots, wire_bytes }), ())) = self.transact(writer, None, run, turn) {
             // Nothing is to be made again after a long freeze: others have the entries of this writer then, or never will.
             self.outbox.add(Written { dots, operations: Vec::new(), observed: None, once: None, wire_bytes });
         }

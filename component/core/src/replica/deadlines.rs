@@ -3,6 +3,7 @@
 //! Deadlines are computed from the state that they depend on, so none can be forgotten or left over.
 
 use super::Replica;
+use crate::fold::WRITER_MAX_MS;
 use crate::spread::overlay::Overlay;
 use crate::time::{Timestamp, Turn};
 use crate::wire::frame::Body;
@@ -32,12 +33,14 @@ pub(super) enum Deadline {
     End,
     /// Undo repeated requests, and subtract deleted totals that came back.
     Correct,
+    /// Look whether folding has anything to do.
+    Fold,
     /// Only to be called: so an idle replica does not mistake the pause for a freeze.
     Alive,
 }
 
 impl Deadline {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::Combined,
         Self::Burst,
         Self::Resend,
@@ -48,6 +51,7 @@ impl Deadline {
         Self::Snapshot,
         Self::End,
         Self::Correct,
+        Self::Fold,
         Self::Alive,
     ];
 }
@@ -56,6 +60,7 @@ impl Replica {
     /// Does what is due.
     pub(super) fn work(&mut self, turn: &mut Turn<'_>) {
         self.members.expire(turn.now);
+        self.follow_ledger();
         self.end_what_is_over(turn);
         if self.is_due(Deadline::Combined, turn.now) {
             self.send_gathered(turn);
@@ -73,6 +78,12 @@ impl Replica {
             self.tend_repair(turn);
         }
         self.end_repair(turn);
+        if !self.store.late.dropped.is_empty() && self.may_fold() {
+            self.rescue(turn);
+        }
+        if self.is_due(Deadline::Fold, turn.now) {
+            self.look_at_folding(turn);
+        }
         if self.is_due(Deadline::Beat, turn.now) {
             self.beat_at = None;
             self.announce(Body::Beat, turn);
@@ -103,7 +114,15 @@ impl Replica {
             Deadline::Overlay => self.overlay.as_ref().filter(|_| self.is_awake).and_then(Overlay::due),
             Deadline::Snapshot => self.log.due().filter(|_| self.is_awake && self.repair.is_complete()),
             Deadline::End => self.store.next_end().filter(|_| is_whole()),
-            Deadline::Correct => self.corrections.due.filter(|_| is_whole()),
+            Deadline::Correct => {
+                let due = self.corrections.due.filter(|_| is_whole())?;
+                Some(due).max(self.outage.caught_up_at())
+            }
+            Deadline::Fold => {
+                // A clock that jumps back must not put it off.
+                let is_far = self.folding.look_at.since_ms(now) > self.config.retention_ms + WRITER_MAX_MS;
+                self.may_fold().then_some(if is_far { now } else { self.folding.look_at })
+            }
             Deadline::Alive => self.is_awake.then(|| now.plus_ms(self.config.retention_ms / 4)),
         }
     }

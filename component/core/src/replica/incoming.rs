@@ -75,6 +75,8 @@ impl Replica {
                     self.take_members(&members, Some(from.name()), turn);
                 }
             }
+            Body::Probe(number) => self.take_probe(from, number, turn),
+            Body::Handover(handover) => self.take_handover(handover, turn.now),
             Body::SnapshotDue => self.log.begin(self.messages, turn.now),
         }
     }
@@ -88,7 +90,9 @@ impl Replica {
 
     fn take_wake(&mut self, from: Sender<'_>, turn: &mut Turn<'_>) {
         self.log.grow(from.bytes);
-        self.hear(from, Root::Old, turn);
+        if self.hear(from, Root::Old, turn) {
+            self.offer_writer(from, turn);
+        }
     }
 
     fn take_delta(&mut self, from: Sender<'_>, writes: Writes<'_>, turn: &mut Turn<'_>) {

@@ -24,6 +24,7 @@ impl Replica {
             self.store.join(chunk);
             self.former_totals.hear(chunk, &self.store);
         }
+        self.follow_ledger();
         self.recent_roots.note(self.store.root());
     }
 

@@ -1,8 +1,9 @@
 //! Moving to a fresh instance, since an instance never gives back memory.
 
-use super::{Counts, OwnWriter, Replica};
+use super::{Counts, Replica};
 use crate::config::Config;
 use crate::effect::{Effects, FrameId};
+use crate::fold::WRITER_MAX_MS;
 use crate::ids::clock::{Clock, Stamp};
 use crate::ids::digest::Digest;
 use crate::ids::dot::WriterId;
@@ -21,7 +22,10 @@ const PIECE_BYTES: usize = 1 << 20;
 impl Replica {
     /// Packs all that another instance needs to continue this replica: a head, the members, and the state. `None`: not now.
     pub fn pack(&self, now: Timestamp) -> Option<Vec<Vec<u8>>> {
-        let is_alone = self.overlay.is_none() && self.unread.is_empty() && !self.share_watch.is_owed();
+        let is_alone = self.overlay.is_none()
+            && self.unread.is_empty()
+            && !self.share_watch.is_owed()
+            && self.store.late.dots.is_empty();
         if !self.is_awake || self.is_loading() || self.repair.is_partial() || !self.has_nothing_under_way() || !is_alone
         {
             return None;
@@ -43,9 +47,8 @@ impl Replica {
         out.number(self.incarnation);
         out.number(self.clock.last().0);
         out.flag(self.writer.is_some());
-        if let Some(OwnWriter { id, made }) = self.writer {
+        if let Some(id) = self.writer {
             out.wide(id.0);
-            out.number(made.0);
             let removed = &self.store.removed_totals.cells;
             out.number(removed.len() as u64);
             removed.iter().for_each(|cell| out.number((*cell).into()));
@@ -87,7 +90,7 @@ impl Replica {
         self.clock = Clock::after(Stamp(head.number()?));
         if head.flag()? {
             let id = WriterId(head.wide()?);
-            self.writer = Some(OwnWriter { id, made: Timestamp(head.number()?) });
+            self.writer = Some(id);
             let cells = (0..head.number()?).map(|_| head.small()).collect::<Result<_, _>>()?;
             self.store.removed_totals = RemovedTotals { writer: Some(id), cells };
         }
@@ -119,6 +122,9 @@ impl Replica {
         for chunk in state {
             self.join_writes(Writes::of_chunk(chunk)?, turn);
         }
+        // The other instance may have accepted ids that were made until now, by a clock that is ahead.
+        self.spares.forgotten_until = turn.now.plus_ms(WRITER_MAX_MS);
+        self.follow_ledger();
         self.repair = Repair::complete(Self::bounds(&self.config));
         for (name, root) in suspected {
             if let Some(member) = self.members.get(name) {
@@ -153,6 +159,8 @@ impl Counts {
             &mut self.combined,
             &mut self.redone,
             &mut self.redo_refused,
+            &mut self.rescued,
+            &mut self.inherited,
         ]
     }
 }

@@ -93,6 +93,7 @@ impl Replica {
             self.note_clock(from.name(), ahead_ms, turn.now);
         }
         self.counts.asks_answered += 1;
+        self.offer_writer(from, turn);
         // The answer may bring writes that replace entries of this replica which it has not told yet. A frame made
         // after that would tell that those are gone, and not what took their place.
         self.flush(turn);
@@ -163,6 +164,7 @@ impl Replica {
         if let Some((peer, root)) = self.repair.answered(answer, reply, turn, &self.store) {
             self.members.include(&peer, root);
         }
+        self.follow_ledger();
         // Only the last piece shows whether the states are equal.
         if answer.last && self.repair.is_idle() {
             self.compare(sender, turn);

@@ -2,21 +2,21 @@
 
 use std::rc::Rc;
 
+use super::Replica;
 use super::spreading::Way;
-use super::{OwnWriter, Replica, WRITER_MAX_MS};
 use crate::api::{
     Answer, Call, ClockView, CombiningView, Kind, LogView, Look, MemberView, Part, RepairView, StatusView, Token,
     WriteAnswer, observed, openapi,
 };
 use crate::effect::{FrameId, Route};
 use crate::ids::clock::Stamp;
-use crate::ids::dot::{Dot, Era, Seq, WriterId};
+use crate::ids::dot::{Seq, WriterId};
 use crate::ids::intervals::DotSet;
 use crate::ids::observed::Observed;
 use crate::member::Presence;
 use crate::refusal::Refusal;
 use crate::spread::outbox::Written;
-use crate::store::{RemovedTotals, Write};
+use crate::store::Write;
 use crate::time::{Timestamp, Turn};
 use crate::types::once::Once;
 use crate::types::operation::Operation;
@@ -157,18 +157,6 @@ impl Replica {
         operations.iter_mut().try_for_each(|(_, _, operation)| operation.begin(now))
     }
 
-    /// Whether the writes in a token were received, with all earlier ones of the same writers.
-    fn has_all_of(&self, mut token: impl Iterator<Item = (WriterId, Seq)>, now: Timestamp) -> bool {
-        // During a repair a write may be here before its removals.
-        if self.repair.is_partial() {
-            return false;
-        }
-        // A gap can still be filled, and a write that is missing can come, while a frame of its writer may be in
-        // some inbox or replica: a writer is used for an hour, and frames expire with the retention.
-        let span_ms = WRITER_MAX_MS + self.config.retention_ms + self.config.skew_ms;
-        token.all(|(writer, seq)| self.store.has_seen_up_to(writer, seq) || writer.era().end().plus_ms(span_ms) < now)
-    }
-
     pub(super) fn write(
         &mut self,
         mut operations: Vec<(String, DataType, Operation)>,
@@ -181,8 +169,10 @@ impl Replica {
             return Err(Refusal::Busy);
         }
         let writer = self.own_writer(turn);
+        let dependencies = self.abridge(&mut context, turn.now);
         // Refused before anything is applied.
-        context.check_room(writer)?;
+        let can_abridge_later = || !self.repair.is_complete() && self.is_folding_understood(turn.now);
+        context.check_room(writer).map_err(|full| if can_abridge_later() { Refusal::NotYet } else { full })?;
         let of_headers = match (&once, &observed) {
             (Some(_), _) => Formats::WITH_REPEATS,
             (None, Some(_)) => Formats::WITH_OBSERVED,
@@ -192,18 +182,23 @@ impl Replica {
         let first = operations.first().map(|(name, data_type, _)| (name.clone(), *data_type));
         let count = operations.len();
         let is_batch = matches!(kind, WriteAnswer::Batch { .. });
-        let (after, changed, last) = match once.as_ref().and_then(|once| once.first(&self.store)) {
+        let (mut after, changed) = match once.as_ref().and_then(|once| once.first(&self.store)) {
             Some((_, false)) => return Err(Refusal::KeyReused),
             Some((first, true)) => {
                 context.check_room(first.writer)?;
-                (None, vec![false; count], Some(first))
+                context.insert(first.writer, first.seq);
+                context.check_room(writer)?;
+                (None, vec![false; count])
             }
             None => {
                 let Applied { after, changed } = self.apply(operations, observed, once, is_batch, turn)?;
-                let tail = self.store.seen(writer).map_or(0, |seen| seen.max());
-                (after, changed, (tail > 0).then_some(Dot { writer, seq: Seq(tail) }))
+                (after, changed)
             }
         };
+        if !dependencies.is_empty() {
+            self.add_dependencies(writer, &dependencies, turn);
+            after = after.or(self.outbox.last_with_writes());
+        }
         // What had nothing to change relies on what was written before, which the broker may not have yet.
         let after = after.or_else(|| self.last_unconfirmed(turn));
         let (name, data_type) = first.expect("a parsed write has an operation");
@@ -217,8 +212,8 @@ impl Replica {
             WriteAnswer::Minimal => Answer::no_content(),
             WriteAnswer::Batch { changes } => Answer::applied(count, changes.then_some(&changed)),
         };
-        if let Some(Dot { writer, seq }) = last {
-            context.insert(writer, seq);
+        if let Some(seen) = self.store.seen(writer) {
+            context.insert(writer, Seq(seen.max()));
         }
         answer.headers.push(("dayfly-context".into(), context.to_text()));
         Ok((answer, after))
@@ -256,7 +251,12 @@ impl Replica {
             once.as_ref().map_or(Ok(()), |once| once.remember(write, stamp))?;
             if write.wire_bytes() > bound { Err(Refusal::BatchTooLarge) } else { Ok(changed) }
         };
-        let (made, changed) = self.transact(observed.as_deref(), run, turn)?;
+        if observed.is_some() {
+            // What is deleted now has half a retention to reach the replica that sums.
+            self.store.expect_sums(self.round(turn.now).until(self.pace().wait_ms / 2));
+        }
+        let writer = self.own_writer(turn);
+        let (made, changed) = self.transact(writer, observed.as_deref(), run, turn)?;
         let after = made
             .map(|Made { dots, wire_bytes }| self.outbox.add(Written { dots, operations, observed, once, wire_bytes }));
         Ok(Applied { after, changed })
@@ -265,11 +265,11 @@ impl Replica {
     /// Runs a transaction, which is to be added to the outbox then; `None` if it changed nothing.
     pub(super) fn transact<T>(
         &mut self,
+        writer: WriterId,
         observed: Option<&Observed>,
         run: impl Fn(&mut Write<'_>, Stamp) -> Result<T, Refusal>,
         turn: &mut Turn<'_>,
     ) -> Result<(Option<Made>, T), Refusal> {
-        let writer = self.own_writer(turn);
         let stamp = self.clock.tick(turn.now);
         let limit = usize::try_from(self.config.store_bytes).unwrap_or(usize::MAX);
         let fill = self.config.frame_bytes as usize;
@@ -281,10 +281,12 @@ impl Replica {
             let told_bytes = self.outbox.burst_bytes() + wire_bytes;
             let is_full = self.overlay.as_ref().is_some_and(|overlay| overlay.is_full_for(told_bytes, fill));
             if !is_full && !self.outbox.is_full_for(wire_bytes, fill) {
-                if self.outbox.burst_bytes() == 0 {
-                    self.former_totals.are_sent_before(write.first());
+                if !writer.is_for_folding() {
+                    if self.outbox.burst_bytes() == 0 {
+                        self.former_totals.are_sent_before(write.first());
+                    }
+                    self.former_totals.note(writer, write.counts());
                 }
-                self.former_totals.note(writer, write.counts());
                 break (Made { dots: write.commit(), wire_bytes }, outcome);
             }
             // The burst is sent without this write: a frame that confirms earlier writes must still have the entries
@@ -300,19 +302,6 @@ impl Replica {
             overlay.expect(turn.now);
         }
         Ok((Some(made), outcome))
-    }
-
-    /// The present writer id: created with the first write, and replaced after an era.
-    pub(super) fn own_writer(&mut self, turn: &mut Turn<'_>) -> WriterId {
-        match self.writer {
-            Some(own) if turn.now.since_ms(own.made) < WRITER_MAX_MS && !self.store.removed_totals.is_full() => own.id,
-            _ => {
-                let id = WriterId::fresh(Era::at(turn.now), turn.chance);
-                self.writer = Some(OwnWriter { id, made: turn.now });
-                self.store.removed_totals = RemovedTotals::of(id);
-                id
-            }
-        }
     }
 
     /// Makes writes of an earlier incarnation again that no replica has seen.
@@ -384,6 +373,7 @@ impl Replica {
                 written: self.log.written,
                 replaying: self.repair.wants_replay(),
             },
+            folding: self.folding_status(turn.now),
             sent: counts.sent,
             received: counts.received,
         }

@@ -54,7 +54,7 @@ impl Replica {
                 }
                 // Outdated leases, and frames that are not logged.
                 Body::Beat | Body::Wake | Body::Ask(_) | Body::Answer(_) | Body::Members(_) | Body::SnapshotDue => {}
-                Body::Link(_) | Body::Near(_) => {}
+                Body::Link(_) | Body::Near(_) | Body::Probe(_) | Body::Handover(_) => {}
             }
         }
         if end && self.has_opened_log() {

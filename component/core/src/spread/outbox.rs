@@ -271,6 +271,13 @@ impl Outbox {
         self.burst.is_none() && self.unsettled.is_empty()
     }
 
+    /// The dots of all writes that are not confirmed.
+    pub fn unsettled_dots(&self) -> DotSet {
+        let mut dots = self.burst_dots().unwrap_or_default();
+        self.unsettled.values().flat_map(|unsettled| &unsettled.writes).for_each(|written| dots.extend(&written.dots));
+        dots
+    }
+
     pub fn unsettled_writes(&self) -> usize {
         self.unsettled_writes + self.burst.as_ref().map_or(0, |burst| burst.writes.len())
     }

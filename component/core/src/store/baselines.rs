@@ -102,19 +102,28 @@ impl Store {
         }
     }
 
-    /// The value of a counter: its totals less their baselines and repeats.
+    /// The value of a counter: its totals and sums, less baselines and repeats.
     pub fn count(&self, counter: CellRef) -> i128 {
-        if self.baseline_count == 0 && self.repeats.is_empty() {
+        if self.baseline_count == 0 && self.repeats.is_empty() && self.sums.is_unused() {
             return self.total(counter);
         }
         let cell = &self.cells[counter.0 as usize].cell;
-        let in_force = self.baselines_in_force(cell);
-        let deleted: i128 = in_force.values().map(|(_, baseline)| baseline.total).sum();
-        let deleted_up_to = |writer| in_force.get(&writer).map_or(0, |(_, baseline)| baseline.up_to.seq.0);
-        let repeated = self.repeating_writers(cell).map(|it| self.repeated_after(cell, it, deleted_up_to(it)));
-        let count = self.total(counter) - deleted - repeated.sum::<i128>();
+        let folded: i128 = self.sums_in_force(cell).iter().map(|sum| sum.totals - sum.deducted).sum();
+        let count = self.total(counter) + folded - self.deductions(cell).values().sum::<i128>();
         // A restart marker may still be on its way.
         if cell.leaf == DataType::GCounter { count.max(0) } else { count }
+    }
+
+    /// What baselines and repeats take off the totals of a counter.
+    pub fn deductions(&self, counter: &Cell) -> BTreeMap<WriterId, i128> {
+        let in_force = self.baselines_in_force(counter);
+        let mut all: BTreeMap<_, _> =
+            in_force.iter().map(|(writer, (_, baseline))| (*writer, baseline.total)).collect();
+        for writer in self.repeating_writers(counter) {
+            let deleted_up_to = in_force.get(&writer).map_or(0, |(_, baseline)| baseline.up_to.seq.0);
+            *all.entry(writer).or_default() += self.repeated_after(counter, writer, deleted_up_to);
+        }
+        all
     }
 
     /// The baseline that counts for each writer that has one.

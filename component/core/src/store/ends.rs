@@ -96,6 +96,7 @@ impl Store {
             let mut ended: Vec<EntryRef> = self.entries_of_element(statements, ends).collect();
             let cell = Cell { leaf, ..(**cell).clone() };
             ended.extend(self.baselines(&cell).map(|(entry, _)| entry));
+            ended.extend(self.sums(&cell).map(|(entry, _)| entry));
             ended.extend(self.repeats(&cell).map(|(entry, _)| entry));
             if let Some(found) = self.find(&cell) {
                 match leaf.is_set() {

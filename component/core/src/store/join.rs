@@ -41,6 +41,9 @@ impl Store {
         let (mut joined, mut cells) = (Joined::default(), KnownCells::of(&[]));
         // One by one, since there may be very many.
         for (writer, context) in dots {
+            if self.is_retired(writer) {
+                continue;
+            }
             let index = self.writers.find_or_insert(writer);
             let context = limit(self.writers.get(index), context);
             let before = self.writers.get(index).digest();
@@ -57,7 +60,11 @@ impl Store {
         // Searched all at once and first, so that the accesses to memory overlap.
         let known: Vec<_> = self.writers.search_all(chunk.parts.iter().map(|part| part.writer)).collect();
         for (part, known) in chunk.parts.iter().zip(known) {
-            if removals.is_none() && self.put_count(part, known, &mut cells, &mut joined) {
+            if self.ignores(part) {
+                continue;
+            }
+            let is_plain = removals.is_none() && !self.sums.may_concern(part.writer);
+            if is_plain && self.put_count(part, known, &mut cells, &mut joined) {
                 continue;
             }
             let index = known.unwrap_or_else(|absent| self.writers.insert(part.writer, absent));
@@ -71,6 +78,7 @@ impl Store {
                 self.writers.forget_unused(part.writer);
             }
         }
+        joined.removed += self.drop_summed_totals();
         self.put_writers_in_order();
         joined
     }

@@ -9,6 +9,8 @@ use std::rc::Rc;
 use super::baselines::{DeletedTotals, RemovedTotals};
 use super::live::{HELD, Live};
 use super::repeats::Repeats;
+use super::retired::{Late, Retired};
+use super::sums::Sums;
 use super::table::{Entry, EntryView, Table};
 use super::touched::Touched;
 use super::writers::Writers;
@@ -19,7 +21,7 @@ use crate::structures::blocks::{Blocks, Position};
 use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::removal;
-use crate::values::payload::{Payload, request, total};
+use crate::values::payload::{Payload, dependency, request, total};
 
 /// The state of a replica.
 #[derive(Default)]
@@ -50,6 +52,12 @@ pub struct Store {
     pub(super) baseline_count: usize,
     pub(super) repeats: Repeats,
     pub(super) repeated_keys: BTreeSet<String>,
+    pub(super) sums: Sums,
+    pub(super) retired: Retired,
+    /// The slots of the dependencies of tokens that were not yet found to be met.
+    pub(super) unmet: BTreeSet<u32>,
+    /// See the type.
+    pub late: Late,
     /// Local to this replica, and no part of the replicated state.
     pub removed_totals: RemovedTotals,
     /// Likewise.
@@ -181,9 +189,18 @@ impl Store {
         index.is_some_and(|index| self.writers.get(index).live_within(seq, seq).next().is_some())
     }
 
-    /// Whether all these dots were seen.
+    /// Whether all writes are here that were left out of tokens.
+    pub fn meets_dependencies(&mut self) -> bool {
+        let mut unmet = std::mem::take(&mut self.unmet);
+        let is_missing = |dot: Dot| !self.has_seen_up_to(dot.writer, dot.seq) && !self.is_retired(dot.writer);
+        unmet.retain(|slot| dependency::parse(self.entry(*slot).payload).is_some_and(is_missing));
+        self.unmet = unmet;
+        self.unmet.is_empty()
+    }
+
+    /// Whether all these dots were seen, or are of retired writers.
     pub fn has_seen_all(&self, dots: &DotSet) -> bool {
-        dots.iter().all(|(writer, wanted)| {
+        dots.iter().filter(|(writer, _)| !self.is_retired(*writer)).all(|(writer, wanted)| {
             let seen = self.seen(writer);
             wanted.iter().all(|(low, high)| seen.as_ref().is_some_and(|seen| seen.covers(low, high)))
         })
@@ -357,6 +374,9 @@ impl Store {
             self.cells[cell as usize].total += share.amount;
             self.cells[cell as usize].outdated += usize::from(!share.is_only);
             self.deleted_totals.note_arrival(&self.cells[cell as usize].cell, self.writers.get(writer).id());
+            self.sums.note_total(&self.cells[cell as usize].cell, self.writers.get(writer).id());
+        } else if leaf == DataType::Fold {
+            self.note_fold(cell, &payload);
         } else if leaf == DataType::Repeat {
             self.repeats.insert(&state.cell, &payload);
         } else if request::is_cell(&state.cell) {
@@ -365,6 +385,9 @@ impl Store {
         let end = (leaf == DataType::Expiry).then(|| removal(&payload));
         let slot = self.table.insert(Entry { payload, writer, cell, seq });
         self.baseline_count += usize::from(leaf == DataType::Baseline);
+        if dependency::is_cell(&self.cells[cell as usize].cell) {
+            self.unmet.insert(slot);
+        }
         self.ends.extend(end.map(|at| (at, slot)));
         self.touch(cell);
         self.cells[cell as usize].entries.insert_at(place, slot);
@@ -404,12 +427,16 @@ impl Store {
             self.cells[cell as usize].outdated -= usize::from(!share.is_only);
         }
         if leaf == DataType::Expiry {
+            self.unmet.remove(&slot);
             self.ends.remove(&(removal(&entry.payload), slot));
         } else if leaf == DataType::Repeat {
             self.repeats.remove(&self.cells[cell as usize].cell, &entry.payload);
         }
         self.baseline_count -= usize::from(leaf == DataType::Baseline);
         let entry = self.table.remove(slot);
+        if leaf == DataType::Fold {
+            self.note_fold(cell, &entry.payload);
+        }
         self.text_bytes -= entry.payload.heap_bytes();
         self.touch(cell);
         self.cells[cell as usize].entries.remove_at(place);

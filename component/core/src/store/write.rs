@@ -270,6 +270,7 @@ impl<'s> Write<'s> {
             if let Done::Dropped { dot, cell, payload } = done
                 && cell.leaf.is_counter()
                 && dot.writer != self.writer
+                && !self.writer.is_for_folding()
             {
                 let total = Baseline { leaf: cell.leaf, up_to: dot, total: total::amount(cell.leaf, &payload) };
                 self.store.deleted_totals.insert(cell, total);
@@ -296,7 +297,7 @@ impl<'s> Write<'s> {
     }
 
     /// Adds a dot to the chunk. Consecutive dots are one interval and take no further room.
-    fn speak_of(&mut self, dot: Dot) {
+    pub fn speak_of(&mut self, dot: Dot) {
         let intervals = |context: &DotSet| context.of(dot.writer).map(|own| own.interval_count());
         let before = intervals(&self.context);
         self.context.insert(dot);

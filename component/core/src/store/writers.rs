@@ -128,6 +128,19 @@ impl Writers {
         indices
     }
 
+    /// Removes all others, and sorts the rest. Gives the new indices by the old ones.
+    pub fn retain(&mut self, keep: impl Fn(WriterId) -> bool) -> Vec<u32> {
+        let kept: Vec<u32> = self.iter().filter(|(_, writer)| keep(writer.id)).map(|(index, _)| index).collect();
+        let mut before = std::mem::take(self);
+        let mut indices = vec![0; before.len()];
+        for index in kept {
+            self.full_count += usize::from(before.get(index).is_full());
+            indices[index as usize] = self.writers.push(before.get_mut(index).take());
+        }
+        self.ordered = self.len() as u32;
+        indices
+    }
+
     pub fn get(&self, index: u32) -> &Writer {
         self.writers.get(index)
     }

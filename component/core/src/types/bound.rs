@@ -43,7 +43,7 @@ impl Bound {
             (DataType::LwwRegister | DataType::MvRegister | DataType::IVar, bound) => {
                 Ok(Self::Value(bound.canonical(number::canonical)))
             }
-            (DataType::Map | DataType::Expiry | DataType::Baseline | DataType::Repeat, _) => {
+            (DataType::Map | DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold, _) => {
                 Err(Refusal::BadRequest("a map has no bound to reach: watch it, and look at its fields".into()))
             }
         }

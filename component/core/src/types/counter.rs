@@ -9,6 +9,7 @@ use crate::refusal::Refusal;
 use crate::store::{CellRef, EntryRef, Store, Write};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
+use crate::values::payload::fold::{Fold, Sum};
 use crate::values::payload::total;
 
 /// Adds to the writer's own entry.
@@ -50,11 +51,16 @@ pub fn delete(write: &mut Write<'_>, cell: &Cell, observed: Option<&Observed>) -
     let store = write.store();
     let entries = store.find(cell).into_iter().flat_map(|found| store.entries(found));
     let writers: BTreeSet<WriterId> = entries.map(|entry| store.dot(entry).writer).collect();
+    let spares_folded = observed.map_or(Ok(false), |observed| spares_folded(store, cell, &writers, observed))?;
     // The last entries of an index are the cheapest to remove.
     for writer in writers.into_iter().rev() {
+        if spares_folded && write.store().is_being_summed(writer) {
+            continue;
+        }
         let (newest, _) = total_of(write.store(), cell, writer).expect("it has an entry");
         let Some(observed) = observed.filter(|observed| !observed.covers(write.store().dot(newest))) else {
             write.drop_total(cell, writer);
+            drop_sums(write, cell, writer);
             continue;
         };
         let Some(&total) = observed.totals.get(&(writer, cell.hash())) else { continue };
@@ -65,6 +71,58 @@ pub fn delete(write: &mut Write<'_>, cell: &Cell, observed: Option<&Observed>) -
     }
     drop_obsolete_deductions(write, cell);
     Ok(())
+}
+
+/// Whether a deletion leaves the totals alone that are summed or about to be. They go together or not at all.
+fn spares_folded(
+    store: &Store,
+    cell: &Cell,
+    writers: &BTreeSet<WriterId>,
+    observed: &Observed,
+) -> Result<bool, Refusal> {
+    let old: Vec<WriterId> = writers.iter().copied().filter(|writer| store.is_being_summed(*writer)).collect();
+    let sums = store.sums_in_force(cell);
+    if old.len() < 2 && sums.is_empty() {
+        return Ok(false);
+    }
+    let is_old = |writer: WriterId| old.contains(&writer) || sums.iter().any(|sum| sum.covers(writer));
+    let read = observed.totals.iter().filter(|((writer, hash), _)| *hash == cell.hash() && is_old(*writer));
+    let Some(read) = read.map(|(_, total)| *total).reduce(|one, other| one + other) else { return Ok(true) };
+    let totals = old.iter().filter_map(|writer| total_of(store, cell, *writer));
+    let all: i128 = totals.clone().map(|(_, total)| total).chain(sums.iter().map(|sum| sum.totals)).sum();
+    if read == all && totals.into_iter().all(|(entry, _)| observed.covers(store.dot(entry))) {
+        return Ok(false);
+    }
+    Err(Refusal::BadContext(
+        "dayfly-observed is too old: what it has read of a counter is being summed up with later increments; read again".into(),
+    ))
+}
+
+/// Replaces the totals of these writers, oldest first, by a sum that is added to the total of the last.
+pub fn sum_up(write: &mut Write<'_>, cell: &Cell, writers: &[WriterId]) -> Result<(), Refusal> {
+    let (&anchor, others) = writers.split_last().expect("there are several");
+    let total = |write: &Write<'_>, writer| total_of(write.store(), cell, writer).expect("each has a total");
+    let mut sum = Sum { leaf: cell.leaf, anchor, from: writers[0].rank(), totals: 0, deducted: 0 };
+    for earlier in write.store().sums_in_force(cell).iter().filter(|it| writers.contains(&it.anchor)) {
+        sum.from = sum.from.min(earlier.from);
+        sum.totals += earlier.totals;
+        sum.deducted += earlier.deducted;
+        drop_sums(write, cell, earlier.anchor);
+    }
+    let deductions = write.store().deductions(cell);
+    for writer in others {
+        sum.totals += total(write, *writer).1;
+        sum.deducted += deductions.get(writer).unwrap_or(&0);
+        write.drop_total(cell, *writer);
+    }
+    // So that nobody gets the sum without its anchor.
+    write.speak_of(write.store().dot(total(write, anchor).0));
+    Ok(write.put(&cell.sums(), &Fold::Sum(sum).payload())?)
+}
+
+fn drop_sums(write: &mut Write<'_>, cell: &Cell, anchor: WriterId) {
+    let sums: Vec<_> = write.store().sums(cell).filter(|(_, sum)| sum.anchor == anchor).collect();
+    sums.into_iter().for_each(|(entry, _)| write.drop_entry(entry));
 }
 
 /// Drops the baselines and repeats of a counter that have no effect any more.

@@ -67,6 +67,8 @@ pub fn remove(write: &mut Write<'_>, cell: &Cell) -> Result<(), Refusal> {
                 counter::drop_obsolete_deductions(write, &Cell { leaf, ..cell.clone() });
             }
         }
+        // A sum goes with the total that it is added to.
+        DataType::Fold => {}
         _ => write.remove_cell(cell),
     }
     Ok(())
@@ -102,7 +104,7 @@ pub fn read(store: &Store, cell: CellRef, leaf: DataType, json: &mut String) {
         DataType::EwFlag => flag::read(store, cell, true, json),
         DataType::DwFlag => flag::read(store, cell, false, json),
         DataType::MaxRegister | DataType::MinRegister => extreme::read(store, cell, leaf, json),
-        DataType::Map | DataType::Expiry | DataType::Baseline | DataType::Repeat => {
+        DataType::Map | DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold => {
             unreachable!("no cell of this type has a value")
         }
     }

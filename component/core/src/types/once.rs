@@ -75,8 +75,16 @@ fn recorded(store: &Store, key: &str) -> BTreeMap<(Stamp, Dot), Recorded> {
 pub fn repetitions(store: &Store, key: &str) -> Vec<(Dot, Effect)> {
     let mut firsts: BTreeMap<String, Stamp> = BTreeMap::new();
     let mut repetitions = Vec::new();
-    for ((stamp, dot), Recorded(_, digest, effect)) in recorded(store, key) {
-        if firsts.get(&digest).is_some_and(|first| stamp.time().since_ms(first.time()) < CONCURRENT_MS) {
+    let mut all: Vec<_> = recorded(store, key).into_iter().collect();
+    // One that was made during an outage may arrive when the other is in a sum, and cannot be undone any more.
+    all.sort_by_key(|((_, dot), _)| dot.writer.is_offline());
+    let are_online = all.iter().all(|((_, dot), _)| !dot.writer.is_offline());
+    if are_online && all.iter().any(|((_, dot), _)| dot.writer.rank() < store.ledger().progress.until) {
+        // Likewise if the first was under way when the outage began.
+        all.reverse();
+    }
+    for ((stamp, dot), Recorded(_, digest, effect)) in all {
+        if firsts.get(&digest).is_some_and(|first| stamp.time().0.abs_diff(first.time().0) < CONCURRENT_MS) {
             repetitions.extend(effect.map(|effect| (dot, effect)));
         } else {
             firsts.insert(digest, stamp);

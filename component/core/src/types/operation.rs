@@ -203,7 +203,7 @@ pub(crate) fn operations_of(data_type: DataType) -> &'static [(&'static str, Arg
         DataType::MaxRegister | DataType::MinRegister => &[("set", Number)],
         DataType::EwFlag | DataType::DwFlag => &[("enable", True), ("disable", True)],
         DataType::Map => &[("update", Fields), ("remove", FieldNames)],
-        DataType::Expiry | DataType::Baseline | DataType::Repeat => &[],
+        DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold => &[],
     }
 }
 
@@ -222,7 +222,8 @@ fn example(data_type: DataType) -> &'static str {
         | DataType::IVar
         | DataType::Expiry
         | DataType::Baseline
-        | DataType::Repeat => r#"{"set": "any JSON value"}"#,
+        | DataType::Repeat
+        | DataType::Fold => r#"{"set": "any JSON value"}"#,
         DataType::EwFlag | DataType::DwFlag => r#"{"enable": true} or {"disable": true}"#,
         DataType::MaxRegister | DataType::MinRegister => r#"{"set": 7}"#,
         DataType::Map => r#"{"update": {"field": {"type": "gcounter", "increment": 1}}} or {"remove": ["field"]}"#,
@@ -359,7 +360,7 @@ mod tests {
             | DataType::MaxRegister
             | DataType::MinRegister
             | DataType::IVar => &["set"],
-            DataType::Expiry | DataType::Baseline | DataType::Repeat => &[],
+            DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold => &[],
             DataType::EwFlag | DataType::DwFlag => &["enable", "disable"],
             DataType::Map => &["update", "remove"],
         }

@@ -40,6 +40,8 @@ pub enum DataType {
     Baseline = 15,
     /// What a repeated request added to a writer's total. No type of the API: such a cell stands beside a counter (see `store/repeats.rs`).
     Repeat = 16,
+    /// What folding writes. No type of the API (see `values/payload/fold.rs`).
+    Fold = 17,
 }
 
 impl DataType {
@@ -79,6 +81,7 @@ impl DataType {
             Self::Expiry => "expiry",
             Self::Baseline => "baseline",
             Self::Repeat => "repeat",
+            Self::Fold => "fold",
         }
     }
 
@@ -91,7 +94,7 @@ impl DataType {
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL
             .into_iter()
-            .chain([Self::Expiry, Self::Baseline, Self::Repeat])
+            .chain([Self::Expiry, Self::Baseline, Self::Repeat, Self::Fold])
             .find(|data_type| *data_type as u8 == number)
     }
 
@@ -129,7 +132,8 @@ impl DataType {
             | Self::Map
             | Self::IVar
             | Self::Baseline
-            | Self::Repeat => &[],
+            | Self::Repeat
+            | Self::Fold => &[],
         }
     }
 }
@@ -145,7 +149,7 @@ pub const PATH_MAX_FIELDS: usize = 32;
 pub const PATH_MAX_BYTES: usize = 2048;
 
 /// Where an entry belongs. A key of a plain type is one cell; a map is one cell for each of its leaves. Beside each may stand
-/// others, for its expiry, its baselines and its repeats.
+/// others, for its expiry, its baselines, its repeats and its sums.
 ///
 /// The order, by name first, makes a key, a map's subtree and all keys with a prefix contiguous ranges.
 ///
@@ -174,8 +178,8 @@ impl Cell {
         let is_name = |name: &str| (1..=NAME_MAX_BYTES).contains(&name.len());
         let form = match self.key_type {
             DataType::Map => !self.path.is_empty() && self.leaf != DataType::Map,
-            DataType::Expiry | DataType::Baseline | DataType::Repeat => false,
-            plain if matches!(self.leaf, DataType::Baseline | DataType::Repeat) => {
+            DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold => false,
+            plain if matches!(self.leaf, DataType::Baseline | DataType::Repeat | DataType::Fold) => {
                 self.path.is_empty() && plain.is_counter()
             }
             plain => self.path.is_empty() && (self.leaf == plain || self.leaf == DataType::Expiry),
@@ -201,9 +205,14 @@ impl Cell {
         Self { leaf: DataType::Repeat, ..self.clone() }
     }
 
+    /// The cell with what folded writers have added to this counter.
+    pub fn sums(&self) -> Self {
+        Self { leaf: DataType::Fold, ..self.clone() }
+    }
+
     /// Whether it holds values, and not metadata of another cell.
     pub fn has_value(&self) -> bool {
-        !matches!(self.leaf, DataType::Expiry | DataType::Baseline | DataType::Repeat)
+        !matches!(self.leaf, DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold)
     }
 
     /// Whether the cell is a leaf of the map field with this path, whatever the field's type.

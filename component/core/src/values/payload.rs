@@ -2,7 +2,9 @@
 
 pub mod baseline;
 mod bytes;
+pub mod dependency;
 pub mod expiry;
+pub mod fold;
 mod form;
 pub mod request;
 pub mod total;

@@ -130,7 +130,7 @@ impl PartsWriter {
     /// Appends the chunk of these cells and all parts to `out`.
     pub fn end(self, cells: &[Cell], out: &mut Writer) {
         out.byte(FORMAT);
-        // Reserved for a later version, in which old writers may share a part.
+        // Reserved.
         out.byte(0);
         self.dots.end(out);
         let mut column = Writer::new();
@@ -375,12 +375,16 @@ const BASELINE: u8 = 0x40;
 /// The same for a cell with repeats.
 const REPEAT: u8 = EXPIRY | BASELINE;
 
+/// The same for a cell of folding.
+const FOLD: u8 = 0x20;
+
 /// Appends a cell.
 pub fn write_cell(out: &mut Writer, cell: &Cell) {
     let mark = match cell.leaf {
         DataType::Expiry if cell.key_type != DataType::Map => EXPIRY,
         DataType::Baseline if cell.key_type != DataType::Map => BASELINE,
         DataType::Repeat if cell.key_type != DataType::Map => REPEAT,
+        DataType::Fold if cell.key_type != DataType::Map => FOLD,
         _ => 0,
     };
     out.byte(cell.key_type as u8 | mark);
@@ -410,12 +414,13 @@ pub fn all_different(cells: Vec<Cell>) -> Result<Vec<Cell>, CodecError> {
 /// Reads a cell.
 pub fn read_cell(reader: &mut Reader<'_>) -> Result<Cell, CodecError> {
     let number = reader.byte()?;
-    let key_type = type_of(number & !(EXPIRY | BASELINE))?;
+    let key_type = type_of(number & !(EXPIRY | BASELINE | FOLD))?;
     let name: Rc<str> = reader.text()?.into();
-    let mut leaf = match number & (EXPIRY | BASELINE) {
+    let mut leaf = match number & (EXPIRY | BASELINE | FOLD) {
         0 => key_type,
         EXPIRY if key_type != DataType::Map => DataType::Expiry,
         BASELINE if key_type != DataType::Map => DataType::Baseline,
+        FOLD if key_type != DataType::Map => DataType::Fold,
         REPEAT if key_type != DataType::Map => DataType::Repeat,
         _ => return Err(CodecError::Broken("a cell")),
     };

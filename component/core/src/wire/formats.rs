@@ -1,7 +1,7 @@
 //! Which formats a replica understands.
 //!
 //! Replicas of the first version drop a frame that holds anything unknown to them, even a field of a record; the text that names a
-//! member's host they pass on as it is. So that text tells it: `native+3`. Who says nothing there understands the first version's.
+//! member's host they pass on as it is. So that text tells it: `native+4`. Who says nothing there understands the first version's.
 
 /// The formats of a version. Each has those of the versions before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,8 +17,11 @@ impl Formats {
     pub const WITH_OBSERVED: Self = Self(2);
     /// The header `idempotency-key`, with entries that undo a repeated increment.
     pub const WITH_REPEATS: Self = Self(3);
+    /// Folding, writer ids that are handed on, and abridged tokens.
+    pub const WITH_FOLDING: Self = Self(4);
+
     /// Those of this version.
-    pub const OWN: Self = Self::WITH_REPEATS;
+    pub const OWN: Self = Self::WITH_FOLDING;
 
     /// The text of a host whose replica understands these. Where there is no room it says nothing.
     pub fn told_with(self, host: &str) -> String {
@@ -39,7 +42,7 @@ mod tests {
 
     #[test]
     fn a_host_tells_what_it_understands() {
-        assert_eq!(Formats::OWN.told_with("native"), "native+3");
+        assert_eq!(Formats::OWN.told_with("native"), "native+4");
         for host in ["", "native", "a+b", &"x".repeat(30)] {
             assert_eq!(Formats::of_host(&Formats::OWN.told_with(host)), (host, Formats::OWN));
             assert_eq!(Formats::of_host(host), (host, Formats::default()));

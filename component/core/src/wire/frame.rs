@@ -9,6 +9,7 @@ use crate::ids::dot::Era;
 use crate::structures::codec::{CodecError, Reader, Writer};
 use crate::wire::brief::Brief;
 use crate::wire::chunk::Chunk;
+pub use crate::wire::handover::Handover;
 use crate::wire::record::Record;
 pub use crate::wire::repair::{ASK_AHEAD_MS, Answer, Ask, Near, Said, Want};
 use crate::wire::roster::Roster;
@@ -24,7 +25,7 @@ pub const HEADER_MAX_BYTES: usize = 340;
 /// A frame.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Frame {
-    /// When it was sent, in hours; for a later version that folds eras.
+    /// When it was sent, in hours.
     pub era: Era,
     /// Who sent it.
     pub sender: Record,
@@ -72,6 +73,10 @@ pub enum Body {
     Link(OverlayDelta),
     /// A response to a short request for repair.
     Near(Near),
+    /// To the sender's own inbox, with a random number: once it is back, all that was confirmed before has been received.
+    Probe(u64),
+    /// To one replica: a writer id that it may use.
+    Handover(Handover),
 }
 
 impl Body {
@@ -83,7 +88,13 @@ impl Body {
             Self::Answer(answer) => answer.chunk.entry_count(),
             Self::Link(link) => link.chunk.entry_count(),
             Self::Near(near) => near.said.entry_count(),
-            Self::Beat | Self::Wake | Self::Ask(_) | Self::Members(_) | Self::SnapshotDue => 0,
+            Self::Beat
+            | Self::Wake
+            | Self::Ask(_)
+            | Self::Members(_)
+            | Self::SnapshotDue
+            | Self::Probe(_)
+            | Self::Handover(_) => 0,
         }
     }
 }
@@ -147,7 +158,7 @@ impl Frame {
             Body::Delta(chunk) | Body::Share(chunk) | Body::Answer(Answer { chunk, .. }) => chunk.write(&mut out),
             Body::Combined(combined) => combined.write_chunk(self.era, &mut out),
             Body::Beat | Body::Wake | Body::Ask(_) | Body::Members(_) => {}
-            Body::SnapshotDue | Body::Link(_) | Body::Near(_) => {}
+            Body::SnapshotDue | Body::Link(_) | Body::Near(_) | Body::Probe(_) | Body::Handover(_) => {}
         }
         out.into_bytes()
     }
@@ -185,6 +196,14 @@ impl Frame {
                 combined.write_head(&mut out);
             }
             Body::SnapshotDue => out.byte(8),
+            Body::Probe(number) => {
+                out.byte(11);
+                out.number(*number);
+            }
+            Body::Handover(handover) => {
+                out.byte(12);
+                handover.write(&mut out);
+            }
             Body::Link(link) => {
                 out.byte(9);
                 link.write(self.era, &mut out);
@@ -206,7 +225,7 @@ impl Frame {
             | Body::Answer(Answer { chunk, .. })
             | Body::Combined(Combined { chunk, .. }) => *chunk = writes.into_chunk(),
             Body::Beat | Body::Wake | Body::Ask(_) | Body::Members(_) => {}
-            Body::SnapshotDue | Body::Link(_) | Body::Near(_) => {}
+            Body::SnapshotDue | Body::Link(_) | Body::Near(_) | Body::Probe(_) | Body::Handover(_) => {}
         }
         Ok(frame)
     }
@@ -240,12 +259,14 @@ impl Frame {
             8 => Body::SnapshotDue,
             9 => Body::Link(OverlayDelta::read(era, &mut reader)?),
             10 => Body::Near(Near::read(era, &mut reader)?),
+            11 => Body::Probe(reader.number()?),
+            12 => Body::Handover(Handover::read(&mut reader)?),
             _ => return Err(CodecError::Broken("the kind of a frame").into()),
         };
         let writes = match &body {
             Body::Delta(_) | Body::Share(_) | Body::Answer(_) => Writes::of_chunk(reader.take(reader.len())?)?,
             Body::Combined(_) if !reader.is_empty() => Writes::of_brief(era, &mut reader)?,
-            Body::Combined(_) | Body::Link(_) | Body::Near(_) => Writes::none(),
+            Body::Combined(_) | Body::Link(_) | Body::Near(_) | Body::Probe(_) | Body::Handover(_) => Writes::none(),
             Body::Beat | Body::Wake | Body::Ask(_) | Body::Members(_) | Body::SnapshotDue => Writes::none(),
         };
         reader.end()?;

@@ -203,7 +203,7 @@ pub fn write(store: &mut Store, writer: WriterId, stamp: u64, operations: &[Keye
 fn fresh_writer(chance: &mut Chance) -> WriterId {
     // Of several eras, so that the order of writers is not that in which they were made.
     let era = Era(chance.below(3) as u32);
-    WriterId::fresh(era, &mut || chance.draw())
+    WriterId::fresh(era.start(), &mut || chance.draw())
 }
 
 /// The chunk of about half of the dots that a store has seen.

@@ -181,7 +181,9 @@ fn on_type(data_type: DataType, depth: usize) -> BoxedStrategy<Operation> {
         }
         DataType::EwFlag | DataType::DwFlag => any::<bool>().prop_map(Operation::Flag).boxed(),
         DataType::Map => on_map(depth),
-        DataType::Expiry | DataType::Baseline | DataType::Repeat => unreachable!("no key has this type"),
+        DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold => {
+            unreachable!("no key has this type")
+        }
     }
 }
 

@@ -220,7 +220,7 @@ impl Model {
                 (said(true) || said(false)).then(|| value.to_string())
             }
             DataType::MaxRegister | DataType::MinRegister => self.extreme(view, at).map(str::to_owned),
-            DataType::Map | DataType::Expiry | DataType::Baseline | DataType::Repeat => {
+            DataType::Map | DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold => {
                 unreachable!("it has no value of its own")
             }
         }

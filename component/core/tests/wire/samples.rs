@@ -8,10 +8,11 @@ use dayfly_core::chunk::{Chunk, ChunkEntry, ChunkPart, SEQ_END};
 use dayfly_core::clock::Stamp;
 use dayfly_core::digest::Digest;
 use dayfly_core::dot::{Dot, Era, Seq, WriterId};
-use dayfly_core::frame::{Answer, Ask, Body, Claim, Combined, Frame, Near, OverlayDelta, Said, Want};
+use dayfly_core::frame::{Answer, Ask, Body, Claim, Combined, Frame, Handover, Near, OverlayDelta, Said, Want};
 use dayfly_core::intervals::{DotSet, Intervals};
 use dayfly_core::json::{self, Json};
 use dayfly_core::member::{Record, Roster};
+use dayfly_core::payload::fold::{self, Fold, Progress, Proposal, Sum};
 use dayfly_core::snapshot::LogMark;
 use dayfly_core::store::{Range, Ranges, Store, Write};
 use dayfly_core::tally::Tally;
@@ -346,6 +347,17 @@ fn frames() -> Vec<(&'static str, Frame)> {
         ),
         ("combined-members-alone", frame(Body::Combined(Combined { members: members(), ..Combined::default() }))),
         ("combined-tally", frame(Body::Combined(tally()))),
+        ("probe", frame(Body::Probe(251))),
+        (
+            "handover",
+            frame(Body::Handover(Handover {
+                to: 7,
+                number: 1 << 40,
+                last: dot(FIRST, 9),
+                counters: [3, 1 << 31].into(),
+            })),
+        ),
+        ("delta-folding", frame(Body::Delta(folding()))),
         ("snapshot-due", frame(Body::SnapshotDue)),
         ("link", frame(link(7, Some(claim(true)), &whole(&state), &[FIRST]))),
         ("link-every-type", frame(link(251, None, &every_type(), &[]))),
@@ -360,4 +372,23 @@ fn frames() -> Vec<(&'static str, Frame)> {
         ("near-lacking", frame(near(Said::Lacking { gone: words(&[dot(SECOND, 3)]), chunk: brief(&whole(&state)) }))),
         ("near-lacking-nothing", frame(near(Said::Lacking { gone: words(&[]), chunk: Brief::default() }))),
     ]
+}
+
+/// Each kind of entry that folding writes.
+fn folding() -> Chunk {
+    let (until, seen, leaf) = (SECOND.rank(), Digest([1, u64::MAX]), DataType::PnCounter);
+    let ranks = || [(1, 7), (9, FIRST.rank())].into_iter().collect();
+    let sum = Sum { leaf, anchor: SECOND, from: FIRST.rank(), totals: -(1 << 70), deducted: 3 };
+    let mut store = Store::new();
+    let mut write = Write::begin(&mut store, THIRD, usize::MAX);
+    for (cell, entry) in [
+        (Cell::of_key("stock", leaf).sums(), Fold::Sum(sum)),
+        (fold::ledger(), Fold::Proposal(Proposal { at: Timestamp(1 << 40), until, seen, empty: ranks() })),
+        (fold::ledger(), Fold::Progress(Progress { until, retired: 300, seen })),
+        (fold::ledger(), Fold::Retired { origin: 1, ranks: ranks() }),
+    ] {
+        write.put(&cell, &entry.payload()).expect("there is room");
+    }
+    write.commit();
+    whole(&store)
 }

@@ -84,6 +84,8 @@ fn kind(body: &Body) -> &'static str {
         Body::Share(_) => "share",
         Body::Combined(..) => "combined",
         Body::SnapshotDue => "snapshot due",
+        Body::Probe(_) => "probe",
+        Body::Handover(_) => "handover",
         Body::Link(_) => "link",
         Body::Near(_) => "brief answer",
     }
@@ -102,6 +104,10 @@ pub fn frame(frame: &Frame) -> Value {
         "body": match body {
             Body::Beat | Body::Wake | Body::SnapshotDue => Value::Null,
             Body::Delta(writes) | Body::Share(writes) => chunk(writes),
+            Body::Probe(number) => json!(number),
+            Body::Handover(it) => json!({
+                "to": it.to, "number": it.number, "last": format!("{:?}", it.last), "counters": it.counters,
+            }),
             Body::Ask(asked) => ask(asked),
             Body::Answer(answered) => answer(answered),
             Body::Members(told) => members(told),

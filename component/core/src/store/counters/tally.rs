@@ -39,6 +39,7 @@ impl Store {
                 }
             }
         }
+        joined.removed += self.drop_summed_totals();
         Some(joined)
     }
 

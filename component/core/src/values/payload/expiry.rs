@@ -65,7 +65,7 @@ pub fn of_target(target: &[u8]) -> Option<(DataType, &[u8])> {
 /// Whether a payload is of this form; `check_element` checks the element of a set.
 pub fn check(payload: &[u8], check_element: impl FnOnce(&[u8]) -> Result<(), CodecError>) -> Result<(), CodecError> {
     match payload.get(EXPIRY_TARGET..).and_then(of_target) {
-        Some((DataType::Map | DataType::Expiry | DataType::Baseline | DataType::Repeat, _)) | None => {
+        Some((DataType::Map | DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold, _)) | None => {
             Err(CodecError::Broken("what ends"))
         }
         Some((leaf, element)) if leaf.is_set() => check_element(element),

@@ -1,6 +1,7 @@
 //! What the payload of an entry looks like, by the type of its cell.
 
 use super::baseline::Baseline;
+use super::fold::Fold;
 use super::{expiry, total};
 use crate::ids::clock::Stamp;
 use crate::structures::codec::CodecError;
@@ -28,6 +29,7 @@ pub fn check(leaf: DataType, payload: &[u8]) -> Result<(), CodecError> {
             .map_err(|_| CodecError::Broken("a number")),
         DataType::Map => Err(CodecError::Broken("an entry of a map without a leaf")),
         DataType::Baseline | DataType::Repeat => Baseline::parse(payload).map(|_| ()),
+        DataType::Fold => Fold::parse(payload).map(|_| ()),
         DataType::Expiry => expiry::check(payload, check_json),
     }
 }

@@ -1,0 +1,133 @@
+//! The sums of folded writers in counters.
+//!
+//! A sum counts only while its anchor has a total in the counter. So a concurrent deletion, which removes that total, removes the sum
+//! too. And of two concurrent sums the wider one wins, since it covers the anchor of the other.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::state::{EntryRef, Store};
+use crate::ids::dot::{Dot, Rank, WriterId};
+use crate::values::cell::{Cell, DataType};
+use crate::values::payload::baseline::Baseline;
+use crate::values::payload::fold::{Fold, Sum};
+
+/// Invariant between joins: no counter has a total that one of its sums in force covers.
+#[derive(Debug, Default)]
+pub(super) struct Sums {
+    /// The greatest rank of an anchor so far; 0: there was none.
+    newest: Rank,
+    /// Totals of writers below this rank may be summed elsewhere at any moment.
+    imminent: Rank,
+    /// Counters that the present join may have given such a total.
+    to_check: BTreeSet<Cell>,
+}
+
+impl Sums {
+    pub fn is_unused(&self) -> bool {
+        self.newest == 0
+    }
+
+    #[inline]
+    pub fn may_concern(&self, writer: WriterId) -> bool {
+        !self.is_unused() && writer.rank() <= self.newest
+    }
+
+    pub fn note_total(&mut self, counter: &Cell, writer: WriterId) {
+        if self.may_concern(writer) {
+            self.to_check.insert(counter.clone());
+        }
+    }
+}
+
+impl Store {
+    /// Notes an entry of folding that comes or goes.
+    pub(super) fn note_fold(&mut self, cell: u32, payload: &[u8]) {
+        if let Ok(Fold::Sum(sum)) = Fold::parse(payload) {
+            self.sums.newest = self.sums.newest.max(sum.anchor.rank());
+            self.sums.to_check.insert(Cell { leaf: sum.leaf, ..(*self.cells[cell as usize].cell).clone() });
+        } else {
+            self.retired.is_outdated = true;
+        }
+    }
+
+    /// Notes that totals of writers below this rank may be summed elsewhere at any moment.
+    pub fn expect_sums(&mut self, until: Rank) {
+        self.sums.imminent = until;
+    }
+
+    /// Whether the totals of this writer are summed, or about to be.
+    pub fn is_being_summed(&self, writer: WriterId) -> bool {
+        self.sums.may_concern(writer) || writer.rank() < self.sums.imminent
+    }
+
+    /// All sums of a counter, obsolete ones too.
+    pub fn sums(&self, counter: &Cell) -> impl Iterator<Item = (EntryRef, Sum)> + use<'_> {
+        let (leaf, found) = (counter.leaf, (!self.sums.is_unused()).then(|| self.find(&counter.sums())));
+        let entries = found.flatten().into_iter().flat_map(|found| self.entries(found));
+        entries.filter_map(move |entry| match Fold::parse(self.payload(entry)) {
+            Ok(Fold::Sum(sum)) if sum.leaf == leaf => Some((entry, sum)),
+            _ => None,
+        })
+    }
+
+    /// The sums that count: the widest for each anchor that has its total.
+    pub fn sums_in_force(&self, counter: &Cell) -> Vec<Sum> {
+        let mut sums: Vec<Sum> = self.sums(counter).map(|(_, sum)| sum).collect();
+        sums.retain(|sum| self.has_total(counter, sum.anchor));
+        sums.sort_by_key(|sum| (sum.anchor, sum.from));
+        sums.dedup_by_key(|sum| sum.anchor);
+        sums
+    }
+
+    fn has_total(&self, counter: &Cell, writer: WriterId) -> bool {
+        self.find(counter).is_some_and(|found| self.entry_of_writer(found, writer).is_some())
+    }
+
+    /// Removes totals that would count twice: they are late, or their removal is. Gives how many.
+    pub(super) fn drop_summed_totals(&mut self) -> usize {
+        let mut summed = Vec::new();
+        while let Some(counter) = self.sums.to_check.pop_first() {
+            let Some(found) = self.find(&counter).filter(|found| self.entry_count_of(*found) > 1) else { continue };
+            for sum in self.sums_in_force(&counter) {
+                summed.extend(self.entries(found).filter(|entry| sum.covers(self.dot(*entry).writer)));
+            }
+        }
+        self.drop_folded(&summed)
+    }
+
+    /// Up to so many counters with totals of several writers below a rank, each with these writers, oldest first.
+    pub fn counters_to_sum(&self, until: Rank, most: usize) -> Vec<(Cell, Vec<WriterId>)> {
+        let totals = || {
+            let writers = self.writers.iter().filter(|(_, writer)| writer.id().rank() < until);
+            let entries =
+                writers.flat_map(|(index, writer)| writer.live().map(move |live| self.entry(live.slot(index))));
+            entries.filter(|entry| self.cells[entry.cell as usize].cell.leaf.is_counter())
+        };
+        let mut first_writers = vec![None; self.cells.len()];
+        let mut counters: BTreeMap<u32, BTreeSet<(Rank, WriterId)>> = BTreeMap::new();
+        for entry in totals() {
+            let first = *first_writers[entry.cell as usize].get_or_insert(entry.writer);
+            if first != entry.writer && (counters.len() < most || counters.contains_key(&entry.cell)) {
+                let both = [first, entry.writer].map(|index| self.writers.get(index).id());
+                counters.entry(entry.cell).or_default().extend(both.map(|writer| (writer.rank(), writer)));
+            }
+        }
+        let cell = |index: u32| (*self.cells[index as usize].cell).clone();
+        counters.into_iter().map(|(index, all)| (cell(index), all.into_iter().map(|(_, it)| it).collect())).collect()
+    }
+
+    /// Sums, baselines and repeats for totals that are gone, of writers below a rank.
+    pub fn leftovers(&self, until: Rank) -> impl Iterator<Item = Dot> + '_ {
+        let cells = self.cells_from(&Cell::of_key("", DataType::ALL[0]));
+        let beside = cells.filter(|(cell, _)| !cell.has_value() && cell.leaf != DataType::Expiry);
+        beside.flat_map(|(_, found)| self.entries(found)).filter_map(move |entry| {
+            let (cell, payload) = (self.cell_of(entry), self.payload(entry));
+            let (leaf, writer) = match (cell.leaf, Fold::parse(payload)) {
+                (DataType::Fold, Ok(Fold::Sum(sum))) => (sum.leaf, sum.anchor),
+                (DataType::Fold, _) => return None,
+                _ => Baseline::parse(payload).map(|it| (it.leaf, it.up_to.writer)).ok()?,
+            };
+            (writer.rank() < until && !self.has_total(&Cell { leaf, ..cell.clone() }, writer)).then(|| self.dot(entry))
+        })
+    }
+}
