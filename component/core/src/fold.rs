@@ -10,7 +10,7 @@ use crate::ids::dot::{Dot, Rank, WriterId, first_rank, time_of_rank};
 use crate::ids::intervals::Intervals;
 use crate::store::Store;
 use crate::time::Timestamp;
-use crate::values::payload::fold::{Fold, Progress, Proposal};
+use crate::values::payload::fold::{Fold, Progress, Proposal, Tails};
 
 /// How long a writer id is used at most.
 pub const WRITER_MAX_MS: u64 = 3_600_000;
@@ -20,6 +20,9 @@ const RETURN_RETENTIONS: u64 = 12;
 
 /// The most intervals of an entry, so that it fits the smallest frame.
 const INTERVALS_MAX: usize = 200;
+
+/// Of so many folded writers the last dots are kept, at some 7 bytes each.
+const TAILS_MAX: usize = 256;
 
 /// The spans of time of folding, in milliseconds.
 #[derive(Clone, Copy, Debug)]
@@ -151,7 +154,17 @@ impl Round<'_> {
         let retired = retired.saturating_add(self.store.writer_ids().filter(|it| goes(*it)).count() as u64);
         let progress = Progress { until: self.until(self.pace.wait_ms), retired, seen };
         let origin = ledger.origin.or_else(|| self.store.writer_ids().map(WriterId::rank).min()).unwrap_or(1);
-        split(&ranks).map(|ranks| Fold::Retired { origin, ranks }).chain([Fold::Progress(progress)]).collect()
+        let retired = split(&ranks).map(|ranks| Fold::Retired { origin, ranks });
+        [Fold::Tails(self.tails(progress.until))].into_iter().chain(retired).chain([Fold::Progress(progress)]).collect()
+    }
+
+    fn tails(self, until: Rank) -> Tails {
+        let mut tails = Tails { until, ..self.store.ledger().tails.clone() };
+        let folded = self.store.context().filter(|(writer, _)| !writer.is_for_folding() && writer.rank() < until);
+        folded.for_each(|(writer, seen)| tails.raise(writer.rank(), seen.max()));
+        tails.from = tails.last.keys().nth_back(TAILS_MAX).map_or(0, |rank| rank + 1).max(tails.from);
+        tails.last = tails.last.split_off(&tails.from);
+        tails
     }
 }
 

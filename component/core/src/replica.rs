@@ -362,6 +362,7 @@ impl Replica {
         self.last_call = turn.now;
         self.started_anew = pause_ms > self.config.retention_ms;
         if !self.started_anew {
+            self.notice_silence(turn.now);
             if pause_ms > STILL_MS {
                 self.repair.stood_still(turn.now);
             }

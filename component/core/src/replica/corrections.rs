@@ -6,10 +6,8 @@ use std::collections::BTreeSet;
 
 use super::Replica;
 use super::deadlines::Deadline;
-use super::requests::Made;
 use crate::ids::dot::{Dot, WriterId};
 use crate::refusal::Refusal;
-use crate::spread::outbox::Written;
 use crate::store::Write;
 use crate::time::{Timestamp, Turn};
 use crate::types::{counter, once};
@@ -111,9 +109,9 @@ impl Replica {
             write.lift_limit();
             run(write)
         };
-        if let Ok((Some(Made { dots, wire_bytes }), ())) = self.transact(writer, None, run, turn) {
+        if let Ok((Some(made), ())) = self.transact(writer, None, run, turn) {
             // Nothing is to be made again after a long freeze: others have the entries of this writer then, or never will.
-            self.outbox.add(Written { dots, operations: Vec::new(), observed: None, once: None, wire_bytes });
+            self.outbox.add(made);
         }
     }
 }

@@ -78,7 +78,7 @@ impl Replica {
             self.tend_repair(turn);
         }
         self.end_repair(turn);
-        if !self.store.late.dropped.is_empty() && self.may_fold() {
+        if !self.store.late.dropped.is_empty() && self.may_fold() && self.repair.is_idle() {
             self.rescue(turn);
         }
         if self.is_due(Deadline::Fold, turn.now) {
@@ -116,7 +116,7 @@ impl Replica {
             Deadline::End => self.store.next_end().filter(|_| is_whole()),
             Deadline::Correct => {
                 let due = self.corrections.due.filter(|_| is_whole())?;
-                Some(due).max(self.outage.caught_up_at())
+                Some(due).max(self.caught_up_at())
             }
             Deadline::Fold => {
                 // A clock that jumps back must not put it off.

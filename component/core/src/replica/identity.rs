@@ -42,7 +42,6 @@ pub(super) struct Spares {
 impl Replica {
     /// The present writer id, which is taken with the first write.
     pub(super) fn own_writer(&mut self, turn: &mut Turn<'_>) -> WriterId {
-        self.notice_silence(turn.now);
         let is_offline = self.outage.is_on() && self.is_folding_understood(turn.now);
         let fits = |id: &WriterId| match id.is_offline() {
             true => is_offline || turn.now.since_ms(id.made()) < OFFLINE_MIN_MS,

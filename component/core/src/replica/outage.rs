@@ -1,20 +1,24 @@
 //! Times in which this replica cannot reach the broker, while the others may go on folding.
 //!
 //! What it accepts meanwhile is written under an *offline* id, which is folded a week later than others. Writes that were under way when
-//! the outage began have an ordinary id. If folding removes them, values are written again; increments are not, since they may be in a
-//! sum already.
+//! the outage began have an ordinary id. If folding removes them, the ledger tells which had arrived, and the others are written again.
+
+use std::collections::BTreeMap;
 
 use super::Replica;
 use crate::effect::Verdict;
+use crate::ids::dot::Dot;
 use crate::store::Late;
 use crate::time::{Timestamp, Turn};
-use crate::values::cell::DataType;
-use crate::values::payload::request;
+use crate::types::counter;
+use crate::types::once::Once;
+use crate::values::cell::{Cell, DataType};
+use crate::values::payload::{request, total};
 
 /// A broker that answers no publish for so long counts as away: a connection can fail without notice.
 const SILENCE_MS: u64 = 3_000;
 
-/// After a long outage corrections wait until the ledger is here, which decides who is corrected.
+/// After a long outage corrections wait until the ledger and the requests of others are here.
 const CATCH_UP_MS: u64 = 5_000;
 
 #[derive(Debug, Default)]
@@ -25,6 +29,15 @@ pub(super) struct Outage {
     began: Option<Timestamp>,
     /// When the last outage ended that was long enough for the others to fold.
     long_ended: Option<Timestamp>,
+    /// The increments that were under way, by counter and first dot.
+    increments: BTreeMap<Cell, BTreeMap<Dot, Increment>>,
+}
+
+#[derive(Debug)]
+struct Increment {
+    /// The total before it; `None`: it began one.
+    former: Option<i128>,
+    once: Option<Once>,
 }
 
 impl Outage {
@@ -34,11 +47,6 @@ impl Outage {
 
     pub fn note_publish(&mut self, now: Timestamp) {
         self.asked_at.get_or_insert(now);
-    }
-
-    /// Until when corrections wait.
-    pub fn caught_up_at(&self) -> Option<Timestamp> {
-        self.long_ended.map(|at| at.plus_ms(CATCH_UP_MS))
     }
 }
 
@@ -51,9 +59,9 @@ impl Replica {
         let long_ms = self.pace().wait_ms / 2;
         if self.outage.began.take().is_some_and(|at| now.since_ms(at) > long_ms) {
             self.outage.long_ended = Some(now);
-        } else if self.outage.long_ended.is_none_or(|at| now.since_ms(at) > long_ms) {
+        } else if self.outage.long_ended.is_none_or(|at| now.since_ms(at) > 4 * long_ms) {
             // Whatever is folded from now on includes the late writes.
-            (self.outage.long_ended, self.store.late) = (None, Late::default());
+            (self.outage, self.store.late) = (Outage::default(), Late::default());
         }
     }
 
@@ -64,21 +72,65 @@ impl Replica {
     }
 
     fn begin_outage(&mut self, at: Timestamp) {
-        if !self.outage.is_on() {
-            self.outage.began = Some(at);
-            self.store.late.dots.extend(&self.outbox.unsettled_dots());
+        if self.outage.is_on() {
+            return;
+        }
+        self.outage.began = Some(at);
+        for written in self.outbox.unconfirmed() {
+            let Dot { writer, seq } = written.first;
+            self.store.late.dots.insert_span(writer, seq.0, written.dots.of(writer).map_or(seq.0, |own| own.max()));
+            for count in &written.counts {
+                let increment = Increment { former: count.former.map(|(_, total)| total), once: written.once.clone() };
+                self.outage.increments.entry(count.cell.clone()).or_default().insert(written.first, increment);
+            }
         }
     }
 
-    /// Writes values again that folding has removed. Their frames arrive after all, and remove what they had replaced.
+    /// Until when corrections wait.
+    pub(super) fn caught_up_at(&self) -> Option<Timestamp> {
+        self.outage.long_ended.map(|at| at.plus_ms(CATCH_UP_MS.min(self.pace().wait_ms / 2)))
+    }
+
+    /// Whether its writer was folded before this dot had arrived. `None`: that is not known any more.
+    pub(super) fn was_folded_without(&self, dot: Dot) -> Option<bool> {
+        self.store.ledger().tails.of(dot.writer).map(|last| last < dot.seq.0)
+    }
+
+    /// Writes again what folding has removed. In doubt values are written, since their late frames remove what they had replaced,
+    /// and increments are not.
     pub(super) fn rescue(&mut self, turn: &mut Turn<'_>) {
-        for (cell, payload) in std::mem::take(&mut self.store.late.dropped) {
-            let is_expiry = cell.leaf == DataType::Expiry && !request::is_cell(&cell);
-            if is_expiry || (cell.has_value() && !cell.leaf.is_counter()) {
+        if self.caught_up_at().is_none_or(|at| turn.now < at) {
+            return;
+        }
+        let until = self.store.ledger().tails.until;
+        let dropped: Vec<_> = self.store.late.dropped.extract_if(.., |(dot, ..)| dot.writer.rank() < until).collect();
+        for (dot, cell, payload) in dropped {
+            let is_value = cell.has_value() || (cell.leaf == DataType::Expiry && !request::is_cell(&cell));
+            if cell.leaf.is_counter() {
+                let amount = self.missing_amount(dot, &cell, total::amount(cell.leaf, &payload));
+                let [up, down] = [amount, -amount].map(|side| u64::try_from(side).unwrap_or(0));
+                self.correct(|write| counter::add(write, &cell, up, down), turn);
+                self.counts.rescued += u64::from(amount != 0);
+            } else if is_value && self.was_folded_without(dot) != Some(false) {
                 // With its clock, and in place of nothing: it stays concurrent with what others wrote meanwhile.
                 self.correct(|write| Ok(write.put(&cell, &payload)?), turn);
                 self.counts.rescued += 1;
             }
         }
+    }
+
+    /// How much of a total is neither in a sum nor was repeated elsewhere.
+    fn missing_amount(&self, last: Dot, counter: &Cell, mut total: i128) -> i128 {
+        let newest_first = self.outage.increments.get(counter).into_iter().flat_map(|all| all.range(..=last).rev());
+        let is_missing = |dot: Dot| dot.writer == last.writer && self.was_folded_without(dot) == Some(true);
+        let mut missing = 0;
+        for (_, Increment { former, once }) in newest_first.take_while(|(dot, _)| is_missing(**dot)) {
+            if !once.as_ref().is_some_and(|once| once.is_made_by_another(&self.store, last.writer)) {
+                missing += total - former.unwrap_or(0);
+            }
+            let Some(former) = former else { break };
+            total = *former;
+        }
+        missing
     }
 }

@@ -10,8 +10,7 @@ use crate::api::{
 };
 use crate::effect::{FrameId, Route};
 use crate::ids::clock::Stamp;
-use crate::ids::dot::{Seq, WriterId};
-use crate::ids::intervals::DotSet;
+use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::observed::Observed;
 use crate::member::Presence;
 use crate::refusal::Refusal;
@@ -31,14 +30,6 @@ pub(super) struct Applied {
     pub after: Option<FrameId>,
     /// Whether each of them changed anything.
     pub changed: Vec<bool>,
-}
-
-/// A transaction that changed something.
-pub(super) struct Made {
-    /// The dots that its chunk covers.
-    pub dots: DotSet,
-    /// An upper bound for that chunk in bytes.
-    pub wire_bytes: usize,
 }
 
 impl Replica {
@@ -257,8 +248,7 @@ impl Replica {
         }
         let writer = self.own_writer(turn);
         let (made, changed) = self.transact(writer, observed.as_deref(), run, turn)?;
-        let after = made
-            .map(|Made { dots, wire_bytes }| self.outbox.add(Written { dots, operations, observed, once, wire_bytes }));
+        let after = made.map(|made| self.outbox.add(Written { operations, observed, once, ..made }));
         Ok(Applied { after, changed })
     }
 
@@ -269,7 +259,7 @@ impl Replica {
         observed: Option<&Observed>,
         run: impl Fn(&mut Write<'_>, Stamp) -> Result<T, Refusal>,
         turn: &mut Turn<'_>,
-    ) -> Result<(Option<Made>, T), Refusal> {
+    ) -> Result<(Option<Written>, T), Refusal> {
         let stamp = self.clock.tick(turn.now);
         let limit = usize::try_from(self.config.store_bytes).unwrap_or(usize::MAX);
         let fill = self.config.frame_bytes as usize;
@@ -287,7 +277,12 @@ impl Replica {
                     }
                     self.former_totals.note(writer, write.counts());
                 }
-                break (Made { dots: write.commit(), wire_bytes }, outcome);
+                let (first, counts) = (Dot { writer, seq: Seq(write.first()) }, write.take_counts());
+                let dots = write.commit();
+                break (
+                    Written { dots, first, counts, operations: Vec::new(), observed: None, once: None, wire_bytes },
+                    outcome,
+                );
             }
             // The burst is sent without this write: a frame that confirms earlier writes must still have the entries
             // that this one replaces, since the next frame may get lost.
@@ -308,7 +303,9 @@ impl Replica {
     pub(super) fn redo(&mut self, turn: &mut Turn<'_>) {
         for written in std::mem::take(&mut self.to_redo) {
             let is_repeated = written.once.as_ref().is_some_and(|once| once.first(&self.store).is_some());
-            if is_repeated || self.store.has_seen_all(&written.dots) {
+            let is_lost =
+                self.store.is_retired(written.first.writer) && self.was_folded_without(written.first) == Some(true);
+            if is_repeated || (self.store.has_seen_all(&written.dots) && !is_lost) {
                 // Its client has sent it again meanwhile, or it was published after all.
                 continue;
             }

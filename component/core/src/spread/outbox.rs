@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use crate::effect::{Frame, FrameId, Receipt, Route, Verdict};
+use crate::ids::dot::Dot;
 use crate::ids::intervals::DotSet;
 use crate::ids::observed::Observed;
+use crate::store::Count;
 use crate::time::Timestamp;
 use crate::types::once::Once;
 use crate::types::operation::Operation;
@@ -27,6 +29,9 @@ const RESEND_MAX_MS: u64 = 5_000;
 pub struct Written {
     /// The dots that its chunk covers.
     pub dots: DotSet,
+    /// The first dot that it has made.
+    pub first: Dot,
+    pub counts: Vec<Count>,
     pub operations: Vec<(String, DataType, Operation)>,
     /// What its removals were allowed to take away; none: whatever was there.
     pub observed: Option<Rc<Observed>>,
@@ -271,11 +276,9 @@ impl Outbox {
         self.burst.is_none() && self.unsettled.is_empty()
     }
 
-    /// The dots of all writes that are not confirmed.
-    pub fn unsettled_dots(&self) -> DotSet {
-        let mut dots = self.burst_dots().unwrap_or_default();
-        self.unsettled.values().flat_map(|unsettled| &unsettled.writes).for_each(|written| dots.extend(&written.dots));
-        dots
+    /// All writes that are not confirmed.
+    pub fn unconfirmed(&self) -> impl Iterator<Item = &Written> {
+        self.unsettled.values().flat_map(|it| &it.writes).chain(self.burst.iter().flat_map(|burst| &burst.writes))
     }
 
     pub fn unsettled_writes(&self) -> usize {

@@ -9,7 +9,7 @@ use crate::ids::dot::{Dot, Rank, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::values::cell::Cell;
 use crate::values::payload::Payload;
-use crate::values::payload::fold::{self, Fold, Progress, Proposal};
+use crate::values::payload::fold::{self, Fold, Progress, Proposal, Tails};
 use crate::wire::chunk::{ChunkEntry, ChunkPart};
 
 /// The live entries of the ledger, merged.
@@ -19,13 +19,15 @@ pub struct Ledger {
     pub proposals: Vec<(Dot, Proposal)>,
     /// The furthest of concurrent ones.
     pub progress: Progress,
+    /// See the type.
+    pub tails: Tails,
     /// `None`: no writer was retired yet.
     pub origin: Option<Rank>,
     /// The ranks of retired writers.
     pub retired: Intervals,
     /// Writers below this rank are folded or proposed, and must not write any more. 0: folding has not begun.
     pub closed: Rank,
-    /// The entries that `progress` and `retired` are made of.
+    /// The entries that `progress`, `tails` and `retired` are made of.
     pub results: Vec<Dot>,
 }
 
@@ -42,7 +44,7 @@ pub struct Late {
     /// Their dots.
     pub dots: DotSet,
     /// Their entries that folding has removed here.
-    pub dropped: Vec<(Cell, Payload)>,
+    pub dropped: Vec<(Dot, Cell, Payload)>,
 }
 
 impl Store {
@@ -99,6 +101,12 @@ impl Store {
                     ledger.progress = std::cmp::max_by_key(ledger.progress, progress, |it| (it.until, it.retired));
                     ledger.results.push(self.dot(entry));
                 }
+                Fold::Tails(Tails { from, until, last }) => {
+                    (ledger.tails.from, ledger.tails.until) =
+                        (ledger.tails.from.max(from), ledger.tails.until.max(until));
+                    last.into_iter().for_each(|(rank, seq)| ledger.tails.raise(rank, seq));
+                    ledger.results.push(self.dot(entry));
+                }
                 Fold::Retired { origin, ranks } => {
                     by_origin.entry(origin).or_default().extend(&ranks);
                     ledger.results.push(self.dot(entry));
@@ -121,7 +129,7 @@ impl Store {
         for entry in entries {
             let dot = self.dot(*entry);
             if dots.insert(dot) && self.late.dots.contains(dot) {
-                self.late.dropped.push((self.cell_of(*entry).clone(), self.payload(*entry).into()));
+                self.late.dropped.push((dot, self.cell_of(*entry).clone(), self.payload(*entry).into()));
             }
         }
         self.remove(dots).removed

@@ -227,6 +227,11 @@ impl<'s> Write<'s> {
         &self.counts
     }
 
+    /// The same, at its end.
+    pub fn take_counts(&mut self) -> Vec<Count> {
+        std::mem::take(&mut self.counts)
+    }
+
     /// How many changes there are so far.
     pub fn changes(&self) -> usize {
         self.done.len()

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::counter;
 use super::operation::PAYLOAD_MAX_BYTES;
 use crate::ids::clock::Stamp;
-use crate::ids::dot::{Dot, Seq};
+use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::refusal::Refusal;
 use crate::store::{EntryRef, Store, Write};
 use crate::values::cell::DataType;
@@ -38,6 +38,11 @@ impl Once {
     pub fn first(&self, store: &Store) -> Option<(Dot, bool)> {
         let ((_, dot), Recorded(_, digest, _)) = recorded(store, &self.key).pop_first()?;
         Some((dot, digest == self.digest_text()))
+    }
+
+    /// Whether another writer has made this request too.
+    pub fn is_made_by_another(&self, store: &Store, writer: WriterId) -> bool {
+        recorded(store, &self.key).keys().any(|(_, dot)| dot.writer != writer)
     }
 
     /// Records the request, with the last dot of what it wrote.

@@ -6,6 +6,7 @@ mod contents;
 mod cut;
 mod encoding;
 mod execution;
+mod fold;
 mod history;
 mod join;
 mod meaning;

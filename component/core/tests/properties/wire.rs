@@ -1,9 +1,11 @@
 //! Random frames, with all bodies.
 
+use std::collections::BTreeSet;
+
 use dayfly_core::brief::Brief;
 use dayfly_core::digest::Digest;
 use dayfly_core::dot::{Dot, Era, Seq, WriterId};
-use dayfly_core::frame::{Answer, Ask, Body, Claim, Combined, Frame, Near, OverlayDelta, Said, Want};
+use dayfly_core::frame::{Answer, Ask, Body, Claim, Combined, Frame, Handover, Near, OverlayDelta, Said, Want};
 use dayfly_core::intervals::{DotSet, Intervals};
 use dayfly_core::member::{Record, Roster};
 use dayfly_core::sketch::Sketch;
@@ -46,6 +48,10 @@ fn body() -> impl Strategy<Value = Body> {
         1 => chunk().prop_map(Body::Share),
         1 => combined().prop_map(Body::Combined),
         1 => Just(Body::SnapshotDue),
+        1 => any::<u64>().prop_map(Body::Probe),
+        1 => (any::<(u64, u64, u128, u64)>(), any::<BTreeSet<u32>>()).prop_map(|((to, number, id, seq), counters)| {
+            Body::Handover(Handover { to, number, last: Dot { writer: WriterId(id), seq: Seq(seq) }, counters })
+        }),
         3 => link().prop_map(Body::Link),
         3 => near().prop_map(Body::Near),
     ]

@@ -12,7 +12,7 @@ use dayfly_core::frame::{Answer, Ask, Body, Claim, Combined, Frame, Handover, Ne
 use dayfly_core::intervals::{DotSet, Intervals};
 use dayfly_core::json::{self, Json};
 use dayfly_core::member::{Record, Roster};
-use dayfly_core::payload::fold::{self, Fold, Progress, Proposal, Sum};
+use dayfly_core::payload::fold::{self, Fold, Progress, Proposal, Sum, Tails};
 use dayfly_core::snapshot::LogMark;
 use dayfly_core::store::{Range, Ranges, Store, Write};
 use dayfly_core::tally::Tally;
@@ -385,6 +385,7 @@ fn folding() -> Chunk {
         (Cell::of_key("stock", leaf).sums(), Fold::Sum(sum)),
         (fold::ledger(), Fold::Proposal(Proposal { at: Timestamp(1 << 40), until, seen, empty: ranks() })),
         (fold::ledger(), Fold::Progress(Progress { until, retired: 300, seen })),
+        (fold::ledger(), Fold::Tails(Tails { from: 0, until, last: [(7, 1), (FIRST.rank(), 251)].into() })),
         (fold::ledger(), Fold::Retired { origin: 1, ranks: ranks() }),
     ] {
         write.put(&cell, &entry.payload()).expect("there is room");

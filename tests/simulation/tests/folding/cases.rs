@@ -1,6 +1,7 @@
 //! The hard cases of folding.
 
 use dayfly_core::cell::{Cell, DataType};
+use dayfly_core::effect::{Receipt, Verdict};
 use dayfly_core::frame::{Body, Frame};
 use dayfly_simulation::client::read_request;
 use dayfly_simulation::node::NodeId;
@@ -50,7 +51,7 @@ fn the_dead_are_summed_and_forgotten_and_then_the_cluster_rests() {
     world.assert_value("kept", DataType::LwwRegister, 5);
     assert!(world.folding(a, "folded").as_u64() >= Some(202));
     let store = world.store(a);
-    assert!(store.writer_count() < 25 && store.entry_count() == 5, "{} {}", store.writer_count(), store.entry_count());
+    assert!(store.writer_count() < 25 && store.entry_count() == 6, "{} {}", store.writer_count(), store.entry_count());
     let root = store.root();
     world.pass(FOLDED_MS);
     assert_eq!(world.store(a).root(), root);
@@ -141,18 +142,40 @@ fn a_replica_that_is_cut_off_for_longer_than_the_retention_loses_nothing() {
 }
 
 #[test]
-fn a_value_that_was_under_way_when_the_outage_began_is_written_again() {
-    let (mut world, a, b) = pair();
-    world.set(a, "name", 1);
-    world.pass(100);
-    world.cluster.disconnect(b);
-    world.set(b, "name", 2);
-    world.count_and_die([8, 16]);
-    world.pass(FOLDED_MS);
-    world.cluster.reconnect(b);
-    world.pass(20_000);
-    world.assert_value("name", DataType::LwwRegister, 2);
-    assert_eq!(world.folding(b, "rescued"), 1);
+fn what_was_under_way_when_the_outage_began_counts_once() {
+    for (halves, is_frozen) in (1..12).flat_map(|halves| [(halves, false), (halves, true)]) {
+        let (mut world, a, b) = pair();
+        world.set(a, "name", 1);
+        world.pass(100);
+        // The first write arrives and the others do not, which their replica cannot tell apart.
+        world.cluster.plan.confirm_ms = 1 << 40;
+        world.count(b, 8);
+        world.pass(100);
+        world.cluster.plan.confirm_ms = 2;
+        world.cluster.disconnect(b);
+        world.count(b, 16);
+        world.set(b, "name", 2);
+        let keyed = if halves % 2 == 0 { b } else { a };
+        world.write(keyed, Deed::Count(64), ("idempotency-key", "retried"));
+        world.count(b, 128);
+        if is_frozen {
+            world.cluster.freeze(b);
+        }
+        world.pass(2_000);
+        world.write(a, Deed::Count(64), ("idempotency-key", "retried"));
+        world.count_and_die([32]);
+        world.pass(halves * RETENTION_MS / 2);
+        world.cluster.reconnect(b);
+        world.beat(b);
+        let open = world.cluster.node(b).outstanding.keys().map(|id| Receipt { id: *id, verdict: Verdict::Failed });
+        world.cluster.settle(b, &open.collect::<Vec<_>>()).expect("the host gives them up");
+        for ms in [30_000, FOLDED_MS] {
+            world.pass(ms);
+            println!("{halves} halves of the retention, frozen: {is_frozen}");
+            world.assert_count(255);
+            world.assert_value("name", DataType::LwwRegister, 2);
+        }
+    }
 }
 
 #[test]

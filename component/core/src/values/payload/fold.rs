@@ -1,5 +1,7 @@
 //! The entries that folding writes (see `fold.rs`). Sums stand beside their counters, all others in one cell, the *ledger*.
 
+use std::collections::BTreeMap;
+
 use crate::ids::digest::Digest;
 use crate::ids::dot::{RANK_END, Rank, WriterId};
 use crate::ids::intervals::Intervals;
@@ -21,6 +23,8 @@ pub enum Fold {
     Proposal(Proposal),
     /// See the type.
     Progress(Progress),
+    /// See the type.
+    Tails(Tails),
     /// Writers that are forgotten: all their dots count as seen and removed.
     Retired {
         /// The rank of the first writer of the database, which tells it from other databases.
@@ -69,6 +73,30 @@ pub struct Progress {
     pub seen: Digest,
 }
 
+/// The last dots of the writers that were folded last. They tell a replica that was cut off which of its writes had arrived.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tails {
+    /// The first rank that it tells of.
+    pub from: Rank,
+    /// The first that it does not tell of any more.
+    pub until: Rank,
+    /// Sequence numbers by rank.
+    pub last: BTreeMap<Rank, u64>,
+}
+
+impl Tails {
+    /// 0: none of its dots had arrived. `None`: it does not tell.
+    pub fn of(&self, writer: WriterId) -> Option<u64> {
+        (self.from..self.until).contains(&writer.rank()).then(|| self.last.get(&writer.rank()).copied().unwrap_or(0))
+    }
+
+    /// Takes up a last dot.
+    pub fn raise(&mut self, rank: Rank, seq: u64) {
+        let last = self.last.entry(rank).or_default();
+        *last = seq.max(*last);
+    }
+}
+
 impl Sum {
     /// Whether the total of this writer is in it.
     pub fn covers(&self, writer: WriterId) -> bool {
@@ -93,6 +121,16 @@ impl Fold {
             }
             Self::Progress(Progress { until, retired, seen }) => {
                 [2, *until, *retired, seen.0[0], seen.0[1]].into_iter().for_each(|number| out.number(number));
+            }
+            Self::Tails(Tails { from, until, last }) => {
+                [4, *from, *until].into_iter().for_each(|number| out.number(number));
+                last.iter().fold(0, |least, (rank, seq)| {
+                    // The upper half is a few seconds, the lower one random.
+                    out.number((rank - least) >> 32);
+                    out.raw(&((rank - least) as u32).to_be_bytes());
+                    out.number(*seq);
+                    rank + 1
+                });
             }
             Self::Retired { origin, ranks } => {
                 [3, *origin].into_iter().for_each(|number| out.number(number));
@@ -125,6 +163,11 @@ impl Fold {
                 seen: Digest([reader.number()?, reader.number()?]),
             }),
             3 => Self::Retired { origin: read_rank(reader, 0)?, ranks: read_ranks(reader)? },
+            4 => Self::Tails(Tails {
+                from: read_rank(reader, 0)?,
+                until: read_rank(reader, 0)?,
+                last: read_tails(reader)?,
+            }),
             _ => return Err(BROKEN),
         };
         reader.end().map(|()| fold)
@@ -163,6 +206,18 @@ fn read_ranks(reader: &mut Reader<'_>) -> Result<Intervals, CodecError> {
         least = high + 2;
     }
     Ok(ranks)
+}
+
+fn read_tails(reader: &mut Reader<'_>) -> Result<BTreeMap<Rank, u64>, CodecError> {
+    let (mut last, mut least) = (BTreeMap::new(), 0);
+    while !reader.is_empty() {
+        let upper = u64::from(reader.small()?);
+        let distance = reader.take(4)?.iter().fold(upper, |all, byte| all << 8 | u64::from(*byte));
+        let rank = distance.checked_add(least).filter(|rank| *rank < RANK_END).ok_or(BROKEN)?;
+        last.insert(rank, reader.number()?);
+        least = rank + 1;
+    }
+    Ok(last)
 }
 
 fn read_rank(reader: &mut Reader<'_>, least: Rank) -> Result<Rank, CodecError> {
