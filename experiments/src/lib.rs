@@ -4,7 +4,7 @@
 //! called as hosts call it. All around it is a model: time and chance, the broker (`broker`), the network (`network`),
 //! the host of each replica (`node`), the platform with its keeper and its bill (`platform`), and clients (`clients`).
 //! `center` has all of these but the hosts; `run` puts them together; `measure` and `report` tell what was
-//! seen, `page` shows it.
+//! seen, `page` shows it. `month` is an experiment with a smaller model of its own.
 
 mod agenda;
 mod broker;
@@ -14,6 +14,7 @@ mod compare;
 mod measure;
 mod message;
 mod moment;
+mod month;
 mod network;
 mod node;
 mod page;
@@ -40,6 +41,7 @@ use anyhow::Context;
 use clap::{Args, Subcommand};
 
 use self::compare::table;
+use self::month::MonthScenario;
 use self::page::{Sheet, page};
 pub use self::progress::Progress;
 use self::report::{Report, report};
@@ -142,6 +144,9 @@ struct RunArgs {
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
 
+    /// Write the plot of `month` there, as SVG
+    #[arg(long, value_name = "FILE")]
+    svg: Option<PathBuf>,
     /// Write this into the report, beside how long the run took
     #[arg(long, value_name = "TEXT")]
     note: Option<String>,
@@ -182,12 +187,20 @@ pub fn experiment(args: &ExperimentArgs, component: &'static [u8]) -> anyhow::Re
 }
 
 fn write_page(sheets: Vec<Sheet>, path: &Path) -> anyhow::Result<()> {
-    fs::write(path, page(&Sheet::in_order(sheets))?).with_context(|| format!("cannot write {}", path.display()))
+    write(path, &page(&Sheet::in_order(sheets))?)
+}
+
+fn write(path: &Path, text: &str) -> anyhow::Result<()> {
+    fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn list() -> anyhow::Result<()> {
     let width = SHIPPED.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
     for (name, _) in SHIPPED {
+        if let Some(MonthScenario { title, month }) = MonthScenario::find(name)? {
+            writeln!(stdout(), "{name:width$}  {:>6} replicas  {:>6} h    {title}", month.replicas, month.hours)?;
+            continue;
+        }
         let scenario = shipped::scenario(name)?;
         let (replicas, minutes) = (scenario.replicas(), scenario.total_s() / 60.0);
         let overlays: Vec<&str> = scenario.overlays.keys().map(String::as_str).collect();
@@ -213,20 +226,16 @@ impl RunArgs {
 }
 
 fn run_one(args: &RunArgs, component: &'static [u8]) -> anyhow::Result<ExitCode> {
+    if let Some(month) = MonthScenario::find(&args.scenario)? {
+        return month.run(args, component);
+    }
+    if args.svg.is_some() {
+        return Err(Wrong("--svg is for scenarios with [month]; use --html".to_owned()).into());
+    }
     let scenario = args.scenario()?;
     let threads = args.threads.map_or_else(|| available_parallelism().map_or(1, usize::from), usize::from);
 
-    let stop = Arc::new(AtomicBool::new(false));
-    ctrlc::set_handler({
-        let stop = Arc::clone(&stop);
-        move || {
-            // Whoever asks twice does not want to wait for a report.
-            if stop.swap(true, Ordering::Relaxed) {
-                std::process::exit(130);
-            }
-        }
-    })
-    .context("cannot listen for Ctrl-C")?;
+    let stop = stop_on_interrupt()?;
     let length_ms = (scenario.total_s() * 1_000.0) as u64;
     let progress = Progress::begin(args.quiet, Some(length_ms), "{wide_bar} {percent:>3}%  {msg}");
     let outcome = run::run(scenario, component, threads, &stop, &progress);
@@ -236,7 +245,7 @@ fn run_one(args: &RunArgs, component: &'static [u8]) -> anyhow::Result<ExitCode>
     // By way of a value, whose members are in alphabetical order.
     let json = serde_json::to_string_pretty(&serde_json::to_value(&report)?)?;
     if let Some(path) = &args.out {
-        fs::write(path, json.clone() + "\n").with_context(|| format!("cannot write {}", path.display()))?;
+        write(path, &(json.clone() + "\n"))?;
     }
     if let Some(path) = &args.html {
         write_page(vec![Sheet::of(report.clone(), "this run")?], path)?;
@@ -252,6 +261,22 @@ fn run_one(args: &RunArgs, component: &'static [u8]) -> anyhow::Result<ExitCode>
         return Ok(ExitCode::from(130));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// A flag that Ctrl-C sets.
+fn stop_on_interrupt() -> anyhow::Result<Arc<AtomicBool>> {
+    let stop = Arc::new(AtomicBool::new(false));
+    ctrlc::set_handler({
+        let stop = Arc::clone(&stop);
+        move || {
+            // Whoever asks twice does not want to wait for a report.
+            if stop.swap(true, Ordering::Relaxed) {
+                std::process::exit(130);
+            }
+        }
+    })
+    .context("cannot listen for Ctrl-C")?;
+    Ok(stop)
 }
 
 /// Arguments, a scenario, a list or a report that cannot be used, and why. Nothing was run.

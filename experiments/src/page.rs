@@ -11,6 +11,7 @@ use std::fmt::Write;
 use quick_xml::escape::escape;
 use serde_json::Value;
 
+pub use self::plot::{Curves, Mark, Series, panels};
 pub use self::unit::Unit;
 use super::compare::shown;
 use super::published::{Published, distinct};
@@ -79,9 +80,7 @@ pub fn page(sheets: &[Sheet]) -> anyhow::Result<String> {
         [sheet] => sheet.heading(),
         _ => format!("{} experiments", sheets.len()),
     };
-    let title = escaped(&title);
-    let mut out =
-        format!("{HEAD}<title>{title}</title>\n<style>\n{STYLE}</style>\n</head>\n<body>\n<h1>{title}</h1>\n");
+    let mut out = opening(&title);
     if let Some(first) = sheets.first() {
         paragraph(&mut out, "nature", &first.told.nature);
     }
@@ -118,6 +117,16 @@ pub fn page(sheets: &[Sheet]) -> anyhow::Result<String> {
     }
     out.push_str("</body>\n</html>\n");
     Ok(out)
+}
+
+/// A page of one picture and a preformatted text.
+pub fn plain_page(title: &str, svg: &str, text: &str) -> String {
+    format!("{}{svg}<pre>{}</pre>\n</body>\n</html>\n", opening(title), escaped(text))
+}
+
+fn opening(title: &str) -> String {
+    let title = escaped(title);
+    format!("{HEAD}<title>{title}</title>\n<style>\n{STYLE}</style>\n</head>\n<body>\n<h1>{title}</h1>\n")
 }
 
 fn paragraph(out: &mut String, class: &str, text: &str) {

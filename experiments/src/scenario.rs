@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use self::check::within;
+pub use self::check::within;
 pub use self::clients::{Ask, At, Clients, Does, Retwis, Rhythm};
 pub use self::overlay::{Overlay, Topology};
 use super::published::{self, Published};

@@ -15,7 +15,7 @@ use plotters::element::{Circle, Rectangle, Text};
 use plotters::prelude::SVGBackend;
 use plotters::series::{DashedLineSeries, LineSeries};
 use plotters::style::text_anchor::{HPos, Pos, VPos};
-use plotters::style::{Color, IntoFont, RGBColor, TextStyle};
+use plotters::style::{Color, IntoFont, RGBColor, TextStyle, WHITE};
 
 use super::escaped;
 use super::unit::Unit;
@@ -151,26 +151,54 @@ fn legend(entries: impl Iterator<Item = (String, usize, bool)>) -> String {
     format!("<ul class=\"legend\">\n{}</ul>\n", entries.collect::<String>())
 }
 
+/// Plots of the same series as one SVG that needs no page around it.
+pub fn panels(plots: &[Curves]) -> anyhow::Result<String> {
+    const COLUMNS: usize = 3;
+    const PANEL: (u32, u32) = (400, 270);
+    let rows = plots.len().div_ceil(COLUMNS);
+    let mut svg = String::new();
+    {
+        let size = (PANEL.0 * COLUMNS as u32, PANEL.1 * rows as u32 + 2 * ROW);
+        let root = SVGBackend::with_string(&mut svg, size).into_drawing_area();
+        root.fill(&WHITE)?;
+        let (legend, grid) = root.split_vertically(2 * ROW);
+        for (number, series) in plots.iter().take(1).flat_map(|plot| &plot.series).enumerate() {
+            let (x, y) = (PANEL.0 as i32 + 200 * number as i32, ROW as i32);
+            legend.draw(&Rectangle::new([(x, y - 2), (x + 30, y + 2)], color(number).filled()))?;
+            legend.draw_text(&series.name, &text(INK).pos(Pos::new(HPos::Left, VPos::Center)), (x + 40, y))?;
+        }
+        for (plot, area) in plots.iter().zip(grid.split_evenly((rows, COLUMNS))) {
+            plot.draw_scaled(&area.titled(&plot.title, text(INK))?)?;
+        }
+        root.present()?;
+    }
+    Ok(svg)
+}
+
 impl Curves {
     pub fn html(&self) -> anyhow::Result<Option<String>> {
-        let points = || self.series.iter().flat_map(|series| &series.points);
-        if points().next().is_none() {
+        if self.series.iter().all(|series| series.points.is_empty()) {
             return Ok(None);
         }
         let mut svg = String::new();
         {
             let root = SVGBackend::with_string(&mut svg, (WIDTH, HEIGHT)).into_drawing_area();
-            match (Scale::of(points().map(|point| point.0)), Scale::of(points().map(|point| point.1))) {
-                (Scale::Linear(x), Scale::Linear(y)) => self.draw(&root, x, y),
-                (Scale::Linear(x), Scale::Log(y)) => self.draw(&root, x, y.log_scale()),
-                (Scale::Log(x), Scale::Linear(y)) => self.draw(&root, x.log_scale(), y),
-                (Scale::Log(x), Scale::Log(y)) => self.draw(&root, x.log_scale(), y.log_scale()),
-            }?;
+            self.draw_scaled(&root)?;
             root.present()?;
         }
         let entries = self.series.iter().enumerate();
         let entries = entries.map(|(number, one)| (one.name.clone(), number, one.mark == Mark::Reference));
         Ok(Some(figure(&self.title, &svg, &legend(entries), &self.note)))
+    }
+
+    fn draw_scaled(&self, root: &Area<'_>) -> anyhow::Result<()> {
+        let points = || self.series.iter().flat_map(|series| &series.points);
+        match (Scale::of(points().map(|point| point.0)), Scale::of(points().map(|point| point.1))) {
+            (Scale::Linear(x), Scale::Linear(y)) => self.draw(root, x, y),
+            (Scale::Linear(x), Scale::Log(y)) => self.draw(root, x, y.log_scale()),
+            (Scale::Log(x), Scale::Linear(y)) => self.draw(root, x.log_scale(), y),
+            (Scale::Log(x), Scale::Log(y)) => self.draw(root, x.log_scale(), y.log_scale()),
+        }
     }
 
     fn draw<X, Y>(&self, root: &Area<'_>, x: X, y: Y) -> anyhow::Result<()>

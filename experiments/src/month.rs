@@ -1,0 +1,181 @@
+//! The experiment `month`: sizes over weeks of short-lived replicas, with folding and without.
+//!
+//! It needs stored state and the log, but no network and no platform, so it has a small model of its own.
+
+mod cluster;
+mod run;
+mod storage;
+mod workload;
+
+use std::collections::BTreeMap;
+use std::io::{Write, stdout};
+use std::process::ExitCode;
+use std::time::Instant;
+
+use anyhow::Context;
+use dayfly_engine::{Limits, Runtime};
+use serde::{Deserialize, Serialize};
+
+use self::run::Run;
+use crate::page::{Curves, Mark, Series, Unit, panels, plain_page};
+use crate::progress::simulated;
+use crate::scenario::within;
+use crate::{Progress, RunArgs, Wrong, shipped, stop_on_interrupt, write};
+
+/// What is measured: the name in a report, and the title.
+const FIGURES: [(&str, &str); 9] = [
+    ("store_bytes", "store"),
+    ("writers", "writers"),
+    ("entries", "entries"),
+    ("fetched_bytes", "fetched by a newcomer"),
+    ("spin_bytes", "Spin store"),
+    ("snapshot_bytes", "snapshot in the log"),
+    ("parts", "parts (files)"),
+    ("read_bytes", "popular counter: answer"),
+    ("read_ms", "popular counter: real time"),
+];
+
+/// The hour that the last one is compared with. With the default retention the first writers are forgotten by then.
+const SETTLED_HOUR: u64 = 6;
+
+/// A scenario with a table `[month]`. `scenarios/month.toml` explains the fields.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct MonthScenario {
+    pub title: String,
+    pub month: Month,
+}
+
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct Month {
+    seed: u64,
+    pub hours: u64,
+    pub replicas: u32,
+    orderly: bool,
+    rewrite_hours: f64,
+    all_newcomers: bool,
+    baseline: bool,
+}
+
+#[derive(Serialize)]
+struct MonthReport {
+    scenario: MonthScenario,
+    component: String,
+    note: Option<String>,
+    interrupted: bool,
+    runs: Vec<History>,
+}
+
+/// What one run measured.
+#[derive(Serialize)]
+struct History {
+    name: &'static str,
+    /// Confirmed increments. A run fails if a counter differs from them.
+    increments: u64,
+    /// The means of [`FIGURES`], by hour.
+    hours: BTreeMap<u64, BTreeMap<&'static str, f64>>,
+}
+
+impl MonthScenario {
+    /// The scenario of this name or file; `None` if it is of the general kind.
+    pub fn find(name: &str) -> Result<Option<Self>, Wrong> {
+        let text = shipped::text_of(name)?;
+        let is_month = text.parse::<toml::Table>().is_ok_and(|table| table.contains_key("month"));
+        is_month.then(|| toml::from_str(&text).map_err(|error| Wrong(format!("{name}: {error}")))).transpose()
+    }
+
+    pub fn run(mut self, args: &RunArgs, component: &'static [u8]) -> anyhow::Result<ExitCode> {
+        self.month.apply(args).map_err(Wrong)?;
+        let report = self.measure(args, component)?;
+        let json = serde_json::to_string_pretty(&report)? + "\n";
+        let (table, svg) = (report.table(), report.plot()?);
+        let html = plain_page(&report.scenario.title, &svg, &table);
+        for (path, text) in [(&args.out, &json), (&args.svg, &svg), (&args.html, &html)] {
+            path.as_ref().map_or(Ok(()), |path| write(path, text))?;
+        }
+        stdout().write_all(if args.json { json } else { table }.as_bytes())?;
+        Ok(ExitCode::from(if report.interrupted { 130 } else { 0 }))
+    }
+
+    fn measure(self, args: &RunArgs, component: &'static [u8]) -> anyhow::Result<MonthReport> {
+        let month = &self.month;
+        let stop = stop_on_interrupt()?;
+        let is_stopped = || stop.load(std::sync::atomic::Ordering::Relaxed);
+        let runtime = Runtime::new(component, Limits { instances: month.replicas, memory_bytes: 3 << 30, call_ms: 0 })?;
+        let mut runs = Vec::new();
+        for (name, folds) in [("with folding", true), ("without folding", false)] {
+            if !folds && !month.baseline {
+                break;
+            }
+            let progress = Progress::begin(args.quiet, Some(month.hours), "{wide_bar} {percent:>3}%  {msg}");
+            let (mut run, mut hours, began) = (Run::new(month, &runtime, folds), BTreeMap::new(), Instant::now());
+            for hour in (0..=month.hours).take_while(|_| !is_stopped()) {
+                let is_measured =
+                    matches!(hour, 2 | 4 | SETTLED_HOUR | 12 | 24) || hour % 48 == 0 || hour == month.hours;
+                let samples = run.hour(is_measured).with_context(|| format!("{name}, in hour {hour}"))?;
+                if is_measured {
+                    let mean = |index: usize| samples.iter().map(|it| it[index]).sum::<f64>() / samples.len() as f64;
+                    hours
+                        .insert(hour, FIGURES.iter().zip(0..).map(|((name, _), index)| (*name, mean(index))).collect());
+                }
+                let [done_s, total_s] = [hour, month.hours].map(|hours| hours as f64 * 3_600.0);
+                let line = || simulated(done_s, total_s, began.elapsed().as_secs_f64(), month.replicas as usize);
+                progress.update(hour, || format!("{name}: {}", line()));
+            }
+            progress.end();
+            runs.push(History { name, increments: run.increments(), hours });
+        }
+        let component = runtime.component_hash().to_owned();
+        Ok(MonthReport { scenario: self, component, note: args.note.clone(), interrupted: is_stopped(), runs })
+    }
+}
+
+impl Month {
+    /// Takes over what the command line says, and checks the bounds.
+    fn apply(&mut self, args: &RunArgs) -> Result<(), String> {
+        if args.overlay.is_some() {
+            return Err("a scenario with [month] has no overlays".to_owned());
+        }
+        self.seed = args.seed.unwrap_or(self.seed);
+        self.replicas = args.replicas.unwrap_or(self.replicas);
+        self.hours = args.seconds.map_or(self.hours, |seconds| (seconds / 3_600.0) as u64);
+        within("month.hours", self.hours, SETTLED_HOUR as f64..=8_760.0)?;
+        within("month.replicas", self.replicas, 2.0..=20.0)?;
+        within("month.rewrite_hours", self.rewrite_hours, 0.1..=1e6)
+    }
+}
+
+impl MonthReport {
+    /// For each run a table in Markdown, of [`SETTLED_HOUR`] beside the last hour.
+    fn table(&self) -> String {
+        let row = |title: &str, [early, late, ratio]: [String; 3]| {
+            format!("| {title:26} | {early:>13} | {late:>13} | {ratio:>7} |\n")
+        };
+        let tables = self.runs.iter().filter_map(|run| {
+            let (early, (last, late)) = (run.hours.get(&SETTLED_HOUR)?, run.hours.last_key_value()?);
+            let head =
+                row(run.name, [format!("after {SETTLED_HOUR} h"), format!("after {last} h"), "ratio".to_owned()]);
+            let rule = row(&"-".repeat(26), [13, 13, 7].map(|width| "-".repeat(width)));
+            let rows = FIGURES.map(|(name, title)| {
+                let unit = Unit::of(name);
+                let shown = |value: f64| unit.told(if unit == Unit::Count { value.round() } else { value });
+                row(title, [shown(early[name]), shown(late[name]), format!("{:.2}", late[name] / early[name])])
+            });
+            Some(format!("{head}{rule}{}\nAll counters were exact: {} increments.\n", rows.concat(), run.increments))
+        });
+        tables.collect::<Vec<_>>().join("\n")
+    }
+
+    fn plot(&self) -> anyhow::Result<String> {
+        panels(&FIGURES.map(|(name, title)| {
+            let series = self.runs.iter().map(|run| Series {
+                name: run.name.to_owned(),
+                points: run.hours.iter().map(|(hour, means)| (*hour as f64 / 24.0, means[name])).collect(),
+                mark: Mark::Line,
+            });
+            let (x, y) = (("days", Unit::Count), Unit::of(name));
+            Curves { title: title.to_owned(), x, y, series: series.collect(), note: String::new() }
+        }))
+    }
+}

@@ -1,0 +1,132 @@
+//! The lives of the replicas, and what is measured between them.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use dayfly_engine::Runtime;
+
+use super::cluster::{Cluster, Seat};
+use super::storage::Storage;
+use super::workload::{POPULAR_PATH, Workload};
+use super::{FIGURES, Month};
+
+/// In a round of this length each replica is replaced once.
+const LIFE_MS: u64 = 600_000;
+const ROUNDS_AN_HOUR: u64 = 3_600_000 / LIFE_MS;
+/// Enough for a newcomer to become complete, or for a snapshot to be written.
+const PAUSE_MS: u64 = 5_000;
+/// Its replicas start from the stored state, and store theirs.
+const STORING: Seat = 0;
+/// Its replicas are measured. They start empty, like all others.
+const MEASURED: Seat = 1;
+/// The time of a read is the least of so many.
+const READS: usize = 20;
+
+/// The values of [`FIGURES`], in their order.
+type Sample = [f64; FIGURES.len()];
+
+pub struct Run<'a> {
+    month: &'a Month,
+    folds: bool,
+    cluster: Cluster,
+    workload: Workload,
+    storage: Storage,
+    next_birth_ms: u64,
+}
+
+impl<'a> Run<'a> {
+    pub fn new(month: &'a Month, runtime: &Runtime, folds: bool) -> Self {
+        let cluster = Cluster::new(runtime.clone(), !month.seed);
+        // A replica writes two batches: after its start and before its end.
+        let batches_an_hour = 2.0 * f64::from(month.replicas) * ROUNDS_AN_HOUR as f64;
+        let workload = Workload::new(month.seed, 1.0 / (batches_an_hour * month.rewrite_hours));
+        Self { month, folds, next_birth_ms: cluster.now_ms(), cluster, workload, storage: Storage::new() }
+    }
+
+    pub fn increments(&self) -> u64 {
+        self.workload.increments()
+    }
+
+    /// Runs an hour. Sizes are a sawtooth with folding, so each round is sampled; without it the middle one is enough.
+    pub fn hour(&mut self, is_measured: bool) -> anyhow::Result<Vec<Sample>> {
+        // Newcomers take most of the time. Without folding it would be quadratic in the length of the run.
+        let all_are_new = self.folds && (is_measured || self.month.all_newcomers || self.month.orderly);
+        let mut samples = Vec::new();
+        for round in 0..ROUNDS_AN_HOUR {
+            let is_sampled = is_measured && (self.folds || round == ROUNDS_AN_HOUR / 2);
+            for seat in 0..self.month.replicas {
+                self.replace(seat, all_are_new || (is_sampled && seat == MEASURED))?;
+            }
+            if self.folds || is_sampled {
+                self.storage.save(self.cluster.instance(STORING))?;
+            }
+            if is_sampled {
+                samples.push(self.sample()?);
+            }
+        }
+        Ok(samples)
+    }
+
+    /// Ends a life and begins the next: as a newcomer, or as a new incarnation and writer with the same state.
+    fn replace(&mut self, seat: Seat, by_newcomer: bool) -> anyhow::Result<()> {
+        self.cluster.run_until(self.next_birth_ms)?;
+        let lease_ms = self.next_birth_ms + LIFE_MS + PAUSE_MS;
+        self.next_birth_ms += LIFE_MS / u64::from(self.month.replicas);
+        if self.cluster.is_taken(seat) {
+            self.workload.write(&mut self.cluster, seat)?;
+            if by_newcomer {
+                self.cluster.end(seat, self.folds && self.month.orderly)?;
+            } else {
+                // The farewell is not published, as after a kill.
+                self.cluster.instance(seat).leave()?;
+            }
+        }
+        if !self.cluster.is_taken(seat) {
+            self.cluster.start(seat, self.folds)?;
+            if seat == STORING {
+                self.storage.load(&mut self.cluster, seat)?;
+            }
+        }
+        self.cluster.call(seat, |instance| instance.wake(lease_ms))?;
+        self.pause()?;
+        self.workload.write(&mut self.cluster, seat)?;
+        self.pause()
+    }
+
+    fn sample(&mut self) -> anyhow::Result<Sample> {
+        (0..self.month.replicas).try_for_each(|seat| self.workload.check(&mut self.cluster, seat))?;
+
+        let before = self.cluster.snapshot_bytes;
+        self.cluster.request(MEASURED, "POST", "/v1/snapshot", "")?;
+        self.pause()?;
+        ensure!(self.cluster.snapshot_bytes > before, "no snapshot was written");
+
+        let (mut read_bytes, mut read_time) = (0, Duration::MAX);
+        for _ in 0..READS {
+            let began = Instant::now();
+            let answer = self.cluster.request(MEASURED, "GET", POPULAR_PATH, "")?;
+            read_time = read_time.min(began.elapsed());
+            let context = answer.headers.iter().find(|(name, _)| name == "dayfly-context");
+            read_bytes = answer.body.len() + context.map_or(0, |(_, token)| token.len());
+        }
+
+        let status = self.cluster.get(MEASURED, "/v1/status")?;
+        let number =
+            |path| status.pointer(path).and_then(|it| it.as_f64()).with_context(|| format!("no {path} in {status}"));
+        Ok([
+            number("/store_bytes")?,
+            number("/writers")?,
+            number("/entries")?,
+            number("/repair/received_bytes")?,
+            self.storage.spin_bytes() as f64,
+            (self.cluster.snapshot_bytes - before) as f64,
+            self.storage.parts() as f64,
+            read_bytes as f64,
+            read_time.as_secs_f64() * 1_000.0,
+        ])
+    }
+
+    fn pause(&mut self) -> anyhow::Result<()> {
+        self.cluster.run_until(self.cluster.now_ms() + PAUSE_MS)
+    }
+}

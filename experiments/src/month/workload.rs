@@ -1,0 +1,69 @@
+//! Writes to a constant set of keys, and the values that the counters must have.
+
+use std::collections::BTreeMap;
+
+use anyhow::ensure;
+use dayfly_engine::Chance;
+
+use super::cluster::{Cluster, Seat};
+
+const KEYS: u64 = 1_000;
+/// The first keys are counters that every batch increments.
+const POPULAR: u64 = 20;
+pub const POPULAR_PATH: &str = "/v1/data/pncounter/key-0";
+/// So many operations fit one frame.
+const BATCH_MAX: usize = 250;
+
+pub struct Workload {
+    chance: Chance,
+    /// The probability that a batch writes a given key that is not popular.
+    share: f64,
+    /// The confirmed increments of each counter.
+    counts: BTreeMap<u64, u64>,
+}
+
+impl Workload {
+    pub fn new(seed: u64, share: f64) -> Self {
+        Self { chance: Chance::new(seed), share, counts: BTreeMap::new() }
+    }
+
+    pub fn increments(&self) -> u64 {
+        self.counts.values().sum()
+    }
+
+    /// Writes a batch. The first one creates all keys.
+    pub fn write(&mut self, cluster: &mut Cluster, seat: Seat) -> anyhow::Result<()> {
+        let certain = if self.counts.is_empty() { KEYS } else { POPULAR };
+        let keys: Vec<u64> = (0..KEYS).filter(|key| *key < certain || self.chance.happens(self.share)).collect();
+        for keys in keys.chunks(BATCH_MAX) {
+            let operations: Vec<String> = keys.iter().map(|key| self.operation(*key)).collect();
+            cluster.request(seat, "POST", "/v1/batch", &format!("[{}]", operations.join(",")))?;
+        }
+        Ok(())
+    }
+
+    fn operation(&mut self, key: u64) -> String {
+        let (kind, operation) = match (key, key % 3) {
+            (..POPULAR, _) | (_, 0) => {
+                *self.counts.entry(key).or_default() += 1;
+                ("pncounter", r#""increment":1"#.to_owned())
+            }
+            (_, 1) => ("lwwregister", format!(r#""set":"{:016x}""#, self.chance.next_u64())),
+            _ => ("orset", r#""add":["red","green"]"#.to_owned()),
+        };
+        format!(r#"{{"type":"{kind}","key":"key-{key}",{operation}}}"#)
+    }
+
+    /// Fails unless the replica has all keys, and each counter equals its confirmed increments.
+    pub fn check(&self, cluster: &mut Cluster, seat: Seat) -> anyhow::Result<()> {
+        let page = cluster.get(seat, &format!("/v1/data?limit={KEYS}"))?;
+        let values = page["values"].as_array().into_iter().flatten();
+        let values: BTreeMap<_, _> = values.filter_map(|it| Some((it["key"].as_str()?, &it["value"]))).collect();
+        ensure!(values.len() as u64 == KEYS, "a replica has {} keys of {KEYS}", values.len());
+        for (key, count) in &self.counts {
+            let value = values[format!("key-{key}").as_str()];
+            ensure!(value == count, "key-{key} is {value} after {count} confirmed increments");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,66 @@
+//! The first day of the experiment `month`.
+
+use std::fs;
+
+use serde_json::Value;
+
+use super::{file, printed, ran, report};
+
+/// Each with the hour by which it is level. A writer stays until its counters have a later total summed.
+const SIZES: [(&str, &str); 7] = [
+    ("store_bytes", "6"),
+    ("entries", "6"),
+    ("fetched_bytes", "6"),
+    ("snapshot_bytes", "6"),
+    ("spin_bytes", "12"),
+    ("writers", "12"),
+    ("parts", "12"),
+];
+
+fn figure(run: &Value, hour: &str, name: &str) -> f64 {
+    run["hours"][hour][name].as_f64().unwrap_or_else(|| panic!("no {name} of hour {hour} in {run}"))
+}
+
+/// A run also fails if a counter differs from its confirmed increments.
+#[test]
+fn sizes_level_off_with_folding_and_grow_without() {
+    let plot = file("month.svg", "");
+    let report = report(&["month", "--seconds", "86400", "--svg", &plot]);
+    let (folded, held) = (&report["runs"][0], &report["runs"][1]);
+    for (name, hour) in SIZES {
+        let [with, without] = [folded, held].map(|run| figure(run, "24", name) / figure(run, hour, name));
+        // The Spin store also varies with when its bundles were merged.
+        let most = if name == "spin_bytes" { 1.2 } else { 1.1 };
+        assert!(with < most && without > 1.5, "{name} grows {with} times with folding, {without} times without");
+    }
+    assert_eq!(folded["increments"], held["increments"]);
+    // The replicas that stay stand for as many writers as newcomers would be: five in each of 148 rounds.
+    assert_eq!(figure(held, "24", "writers"), 740.0);
+    assert!(fs::read_to_string(plot).expect("it was written").contains("without folding"));
+}
+
+#[test]
+fn orderly_ends_leave_fewer_writers() {
+    let text = printed(&["show", "month"]).replace("orderly = false", "orderly = true");
+    let report = report(&[&file("orderly.toml", &text), "--seconds", "21600"]);
+    // Nothing is folded yet in this hour.
+    let [orderly, killed] = [0, 1].map(|run| figure(&report["runs"][run], "2", "writers"));
+    assert!(orderly < killed / 2.0, "{orderly} writers, and {killed} if they are killed");
+}
+
+#[test]
+fn it_is_listed_and_refuses_what_does_not_apply() {
+    assert!(printed(&["list"]).contains("\nmonth "));
+    for (args, reason) in [
+        (["run", "month", "--replicas", "1"], "month.replicas is 1"),
+        (["run", "month", "--seconds", "60"], "month.hours is 0"),
+        (["run", "month", "--overlay", "mesh"], "no overlays"),
+        (["run", "gset", "--svg", "gset.svg"], "use --html"),
+    ] {
+        let output = ran(&args);
+        assert!(
+            output.status.code() == Some(2) && String::from_utf8_lossy(&output.stderr).contains(reason),
+            "{output:?}"
+        );
+    }
+}
