@@ -25,7 +25,7 @@ const LONGEST: [&str; 5] = ["conformance", "restart", "keeper", "mixed", "keep"]
 #[derive(Debug, PartialEq, Eq)]
 pub struct TestProgram {
     /// The target's name, as in `cargo test --test NAME`.
-    name: String,
+    pub name: String,
     path: PathBuf,
     /// The folder of its package, which tests run in.
     folder: PathBuf,

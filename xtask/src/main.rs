@@ -11,6 +11,7 @@ mod diff;
 mod earlier;
 mod experiments;
 mod faketime;
+mod garage;
 mod harness;
 mod install;
 mod lambda;
@@ -107,6 +108,11 @@ enum Task {
     },
     /// Make the packages, install each into an empty environment, and run a cluster there. Needs root, on Debian.
     TestPackages(program::Choice),
+    /// Run only the tests of --data s3://…, against Garage, an S3-compatible server that is installed from conda-forge.
+    TestBucket {
+        /// Only tests whose name contains this.
+        filter: Option<String>,
+    },
     /// Build the program, with the component inside, at target/release/dayfly.
     Build,
     /// Build the replica component at target/component/dayfly-replica.wasm, the bytes that every host runs.
@@ -219,6 +225,7 @@ fn run(Arguments { toolchain, task }: Arguments) -> Result<ExitCode> {
         }
         Task::Test { bless } => return Ok(Suite::new(&workspace, toolchain, bless).run()),
         Task::TestClients { suites, program } => clients::test(&workspace, toolchain, &program, &suites)?,
+        Task::TestBucket { filter } => garage::test(&workspace, &build_component()?, filter.as_deref())?,
         Task::TestPackages(program) => packages::test(&workspace, &program.find_or_build(&workspace, toolchain)?)?,
         Task::Package { other: None, program } => {
             packages::make(&workspace, &program.find_or_build(&workspace, toolchain)?)?;

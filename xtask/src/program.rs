@@ -67,7 +67,8 @@ pub fn cargo_build(workspace: &Workspace, component: &Component, profile: &str) 
 }
 
 /// Those packages; the simulation, whose virtual hours take minutes in any other profile; and what shares their dependencies.
-const PACKAGES: [&str; 8] = [
+const PACKAGES: [&str; 9] = [
+    "dayfly-bucket",
     "dayfly-cost",
     "dayfly-engine",
     "dayfly-experiments",

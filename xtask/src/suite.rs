@@ -12,6 +12,7 @@ use crate::command;
 use crate::component::{self, Component, machine_paths};
 use crate::earlier::{self, Earlier};
 use crate::faketime;
+use crate::garage;
 use crate::harness::{self, TestProgram};
 use crate::lambda::{Architecture, Packager};
 use crate::matrix::{self, Matrix};
@@ -34,8 +35,9 @@ const TEST_THREADS_MIN: usize = 4;
 const LANES: usize = 2;
 
 /// The packages that are tested natively, without wasmtime: in the profile with overflow checks and debug assertions.
-const NATIVELY_TESTED: [&str; 8] = [
+const NATIVELY_TESTED: [&str; 9] = [
     "dayfly-core",
+    "dayfly-model",
     "dayfly-keys",
     "dayfly-events",
     "dayfly-amqp",
@@ -136,7 +138,7 @@ impl<'a> Suite<'a> {
         })?;
         let on_hosts = |subcommand| program::cargo_on_hosts(workspace, &component, subcommand);
         let name = "build of the program and its tests, and meanwhile the checks of the templates";
-        let programs = self.step(name, |_| {
+        let mut programs = self.step(name, |_| {
             thread::scope(|scope| {
                 // Their validators are downloaded.
                 let checked = scope.spawn(|| templates::check(workspace));
@@ -176,6 +178,11 @@ impl<'a> Suite<'a> {
             let mut common = on_hosts("test");
             nodes.announce_to(&mut common)?;
             faketime::announce_to(&mut common)?;
+            if !garage::announce_to(workspace, &mut common)? {
+                println!("-- {} is skipped: it needs micromamba or garage on the PATH", garage::TESTS);
+                programs.retain(|program| program.name != garage::TESTS);
+                suite.tally.ignored += 1;
+            }
             packager.announce_to(&zip, &mut common)?;
             application.announce_to(&mut common);
             earlier::announce_to(&earlier, &mut common)?;

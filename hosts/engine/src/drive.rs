@@ -4,6 +4,7 @@
 //! there is none, a piece of the log, the vault, or a time. While it is frozen only commands are looked at: no tick, no
 //! delivery, no acknowledgement.
 
+mod archived;
 mod connection;
 mod counters;
 mod moving;
@@ -22,6 +23,7 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use self::archived::{Archived, Step, next_step};
 use self::connection::{Attaching, attached, next_event};
 pub(crate) use self::counters::Counters;
 pub use self::counters::{Latency, Received, Sent, Traffic, Volume};
@@ -159,6 +161,8 @@ pub(crate) struct Drive {
     /// The vault had all of its state when it last froze or left.
     stored_whole: bool,
     storing: Storing,
+    /// None without an object store, and from a start anew until that is read again.
+    archived: Option<Archived>,
     watches: Watches,
 }
 
@@ -170,6 +174,7 @@ enum Turn {
     Attached(Result<Box<dyn Link>, BrokerError>),
     Read(Read),
     Saved((u64, Result<(), VaultError>)),
+    Archive(Step),
     Due,
 }
 
@@ -191,7 +196,7 @@ impl Drive {
             confirm: Duration::from_millis(options.confirm_ms),
             settle: SETTLE_MAX,
             prompt: options.prompt,
-            save_every: options.vault.as_ref().map_or(Duration::ZERO, |_| Duration::from_millis(options.save_every_ms)),
+            save_every: Duration::from_millis(if options.stores() { options.save_every_ms } else { 0 }),
             log_over_link: false,
             is_model: false,
         };
@@ -232,6 +237,7 @@ impl Drive {
             vault_error: None,
             stored_whole: false,
             storing: Storing::default(),
+            archived: None,
             watches: Watches::default(),
         };
         drive.take(effects);
@@ -263,6 +269,8 @@ impl Drive {
         self.expect(Duration::ZERO);
         loop {
             self.carry_out().await?;
+            self.tidy_if_due()?;
+            self.save_if_awaited()?;
             self.tell_watchers()?;
             self.tell();
             if !self.driver.is_waking() && !self.driver.is_parting() {
@@ -290,6 +298,7 @@ impl Drive {
                 outcome = attached(self.attaching.as_mut()) => Turn::Attached(outcome),
                 read = next_read(self.reading.as_mut()) => Turn::Read(read),
                 saved = saved(self.saving.as_mut()) => Turn::Saved(saved),
+                step = next_step(self.archived.as_mut()), if !self.driver.is_waking() => Turn::Archive(step),
                 () = sleep_until(wait_until) => Turn::Due,
             };
             self.notice_gap().await;
@@ -310,6 +319,10 @@ impl Drive {
                 Turn::Attached(outcome) => self.adopt(outcome)?,
                 Turn::Read(read) => self.replay(read),
                 Turn::Saved(saved) => self.note_saved(saved),
+                Turn::Archive(step) => {
+                    self.step(step)?;
+                    self.expect(Duration::ZERO);
+                }
                 Turn::Due => {
                     self.driver.retain_answers(Waiting::is_there);
                     self.carry_out().await?;
@@ -454,7 +467,10 @@ impl Drive {
                     self.load().await?;
                     self.expect(Duration::ZERO);
                 }
-                Task::Save => self.begin_saving()?,
+                Task::Save => {
+                    self.want_tidying();
+                    self.save_ahead()?;
+                }
                 Task::SaveAll => {
                     self.save().await?;
                     self.expect(Duration::ZERO);
@@ -470,6 +486,9 @@ impl Drive {
 
     /// Carries out what a call asked for.
     fn take(&mut self, effects: Effects) {
+        if effects.started_anew {
+            self.forget_stored();
+        }
         self.driver.take(effects.into(), self.clock.now());
         self.act();
     }
@@ -521,11 +540,19 @@ impl Drive {
         let mut response = self.instance.invoke(&request)?;
         self.complete_status(&request, &mut response);
         let effects = std::mem::replace(&mut response.effects, nothing());
-        match response.after.filter(|_| taken.is_some() && self.options.confirm == Confirm::Broker) {
+        let confirm = if taken.is_some() { self.options.confirm } else { Confirm::Local };
+        let awaits_save = confirm == Confirm::Stored && is_written(&request, &response);
+        if effects.started_anew {
+            self.forget_stored();
+        }
+        let answer = if awaits_save { self.once_stored(answer) } else { answer };
+        match response.after.filter(|_| confirm != Confirm::Local) {
             None => drop(answer.send(response)),
             Some(id) => self.driver.answer_after(id, Waiting::Client { answer, response }, self.clock.now()),
         }
-        self.take(effects);
+        // Not by `take`: after a start anew this write is one of the new state.
+        self.driver.take(effects.into(), self.clock.now());
+        self.act();
         Ok(())
     }
 
@@ -551,19 +578,7 @@ impl Drive {
             Some(Some(reason)) => format!("the broker takes no messages ({reason}), so it did not confirm the write"),
             Some(None) => "the broker did not confirm the write".to_owned(),
         };
-        let message =
-            format!("{cause}; it is applied here and will be sent again: do not repeat it unless it may count twice");
-        let body = json!({ "error": { "code": "unconfirmed", "message": message } });
-        Response {
-            status: 503,
-            headers: vec![
-                ("content-type".to_owned(), "application/json".to_owned()),
-                ("dayfly-replica".to_owned(), self.attachment.name.clone()),
-            ],
-            body: body.to_string().into_bytes(),
-            after: None,
-            effects: nothing(),
-        }
+        unconfirmed(&self.attachment.name, &cause)
     }
 
     fn tell(&self) {
@@ -618,6 +633,29 @@ impl Drop for Obituary {
             reports.send_modify(|report| report.phase = Phase::Ended(self.ended.clone()));
         }
     }
+}
+
+/// The answer to a write that is not as safe as was asked for.
+fn unconfirmed(replica: &str, cause: &str) -> Response {
+    let message =
+        format!("{cause}; it is applied here and will be sent again: do not repeat it unless it may count twice");
+    let body = json!({ "error": { "code": "unconfirmed", "message": message } });
+    Response {
+        status: 503,
+        headers: vec![
+            ("content-type".to_owned(), "application/json".to_owned()),
+            ("dayfly-replica".to_owned(), replica.to_owned()),
+        ],
+        body: body.to_string().into_bytes(),
+        after: None,
+        effects: nothing(),
+    }
+}
+
+/// Whether this is a write that was accepted, even if it had nothing to change.
+fn is_written(request: &Request, response: &Response) -> bool {
+    let reads = matches!(&*request.method, "GET" | "HEAD" | "OPTIONS") || request.path == "/v1/read";
+    !reads && (200..300).contains(&response.status)
 }
 
 fn nothing() -> Effects {

@@ -258,12 +258,11 @@ impl Instance {
         Ok(self.call(|store, _| check.call(store, (request,)))?.0)
     }
 
-    /// Fails if a key for the stored state or the log is missing. Whether it is to be sealed again need not be told: the first save of a
-    /// replica has all parts.
-    pub(crate) fn check_cluster_keys(&mut self) -> Result<(), Lost> {
-        let Some(ask) = self.function_of_access("needs-resealing") else { return Ok(()) };
+    /// Fails if a key for the stored state or the log is missing. Else whether some of it is to be sealed again.
+    pub(crate) fn check_cluster_keys(&mut self) -> Result<bool, Lost> {
+        let Some(ask) = self.function_of_access("needs-resealing") else { return Ok(false) };
         let (outcome,): (Result<bool, String>,) = self.call(|store, _| ask.typed(&*store)?.call(store, ()))?;
-        outcome.map(drop).map_err(unfit)
+        outcome.map_err(unfit)
     }
 
     fn function_of_access(&mut self, name: &str) -> Option<Func> {
@@ -356,7 +355,7 @@ impl Instance {
     }
 }
 
-fn unfit(detail: String) -> Lost {
+pub(crate) fn unfit(detail: String) -> Lost {
     Lost { cause: Cause::NotStarted, detail }
 }
 

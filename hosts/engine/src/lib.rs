@@ -5,6 +5,7 @@
 
 pub mod access;
 pub mod amqp;
+pub mod archive;
 pub mod artefact;
 pub mod broker;
 pub mod bus;
@@ -30,6 +31,7 @@ pub mod world;
 
 pub use access::{Gate, Keys, Pass};
 pub use amqp::{AmqpBroker, AmqpConfig};
+pub use archive::Objects;
 pub use artefact::Artefact;
 pub use broker::{Attachment, Broker, BrokerError, Delivery, Link, LinkEvent, LogReader, Source};
 pub use bus::{Bus, BusConfig, BusLink, BusStats, Faults};

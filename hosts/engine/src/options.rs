@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 pub use dayfly_driver::{Grant, Lease};
 
+use crate::archive::Objects;
 use crate::checkpoint::Vault;
 use crate::contract::Config;
 
@@ -14,6 +15,19 @@ pub enum Confirm {
     Broker,
     /// When the replica has applied it: faster, and lost if the replica dies before its frame was sent.
     Local,
+    /// When the broker has confirmed it, and the vault or the object store has it: it survives the death of all replicas.
+    Stored,
+}
+
+impl Confirm {
+    /// How settings call them.
+    pub const WORDS: [&str; 3] = ["broker", "local", "stored"];
+
+    /// The one that a word of [`Self::WORDS`] names.
+    pub fn of_word(word: &str) -> Option<Self> {
+        let place = Self::WORDS.iter().position(|known| *known == word)?;
+        Some([Self::Broker, Self::Local, Self::Stored][place])
+    }
 }
 
 /// How a replica is run.
@@ -33,6 +47,8 @@ pub struct ReplicaOptions {
     /// Where its state is stored: read before it first wakes, written now and then while it is awake, when it is frozen
     /// and when it leaves.
     pub vault: Option<Arc<dyn Vault>>,
+    /// The same in an object store that replicas share, in place of a vault.
+    pub objects: Option<Arc<dyn Objects>>,
     /// How often the vault is brought up to date while it is awake, in milliseconds: what a kill costs at most, if
     /// nobody else has it. 0: only when it is frozen or leaves.
     pub save_every_ms: u64,
@@ -41,6 +57,11 @@ pub struct ReplicaOptions {
 }
 
 impl ReplicaOptions {
+    /// Whether its state is stored anywhere.
+    pub fn stores(&self) -> bool {
+        self.vault.is_some() || self.objects.is_some()
+    }
+
     /// A standing replica with this configuration, confirmed by the broker within 10 s.
     pub fn standing(config: Config) -> Self {
         Self {
@@ -50,6 +71,7 @@ impl ReplicaOptions {
             prompt: true,
             lease: Lease::Standing { lease_ms: 60_000 },
             vault: None,
+            objects: None,
             save_every_ms: 10_000,
             hold_folding: false,
         }

@@ -13,7 +13,7 @@ use crate::broker::{Attachment, Broker, BrokerError};
 use crate::contract::{Request, Response};
 use crate::drive::{self, Command, Counters, Traffic, Watched};
 use crate::lost::{CallError, Lost};
-use crate::options::{Grant, Lease, ReplicaOptions};
+use crate::options::{Confirm, Grant, Lease, ReplicaOptions};
 use crate::report::{Ended, Phase, Report};
 use crate::runtime::Runtime;
 use crate::world::World;
@@ -108,6 +108,9 @@ impl Replica {
         world: impl World + 'static,
         mut options: ReplicaOptions,
     ) -> Result<Self, StartError> {
+        if options.confirm == Confirm::Stored && !options.stores() {
+            return Err(StartError::Config("writes are to be confirmed when stored, and there is no store".to_owned()));
+        }
         options.config.component_hash = runtime.component_hash().to_owned();
         let stays = !matches!(options.lease, Lease::Granted { .. });
         let would_search_briefly = stays && (1..SERVED_MS).contains(&options.config.bootstrap_ms);

@@ -87,7 +87,7 @@ pub struct Report {
     pub unsent_writes: usize,
     /// Whether its vault had all of its state when it last froze or left. Without a vault it never has.
     pub stored_whole: bool,
-    /// What of the stored state could not be taken in when it was loaded last. It was left where it is.
+    /// What of the stored state could not be taken in when it was loaded last, or not be merged. It was left where it is.
     pub unread: Arc<[VaultError]>,
     /// What became of the last attempt to store its state; none before the first. After a failure, what was written since
     /// the last success is in memory alone, here and at its peers.

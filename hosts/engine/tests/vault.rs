@@ -414,3 +414,16 @@ async fn a_part_that_the_replica_refuses_is_named_and_kept() {
     vault.store(vec![part("feed-0", b"another")]).await.expect("it stores");
     assert_eq!(fs::read(&path).expect("it is where it was"), written);
 }
+
+#[tokio::test]
+async fn of_a_retired_key_only_the_files_that_were_read_are_removed() {
+    let folder = folder("retired");
+    let vault = DirectoryVault::open(&folder).expect("it can be made");
+    vault.store(vec![part("a-0", b"1"), part("b-0", b"2"), part("c-0", b"3")]).await.expect("it can be written");
+    fs::write(folder.join("b-0.part"), "broken").expect("it can be written");
+    vault.load().await.expect("it can be read");
+    assert_eq!(vault.keys(), ["a-0", "c-0"]);
+    vault.store(vec![part("b-0", b"4")]).await.expect("it can be written");
+    vault.remove(vec!["a-0".to_owned(), "b-0".to_owned()]).await.expect("they can be removed");
+    assert_eq!(names(&folder), ["b-0.part", "c-0.part", "lock"]);
+}

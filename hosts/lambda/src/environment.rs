@@ -2,8 +2,10 @@
 //! same bounds; an empty one counts as none, since templates leave optional ones empty.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use dayfly_bucket::Bucket;
 use dayfly_engine::amqp::QueueType;
 use dayfly_engine::contract::Config;
 use dayfly_engine::{AmqpConfig, Confirm, Keys, Secret, usual_config};
@@ -17,6 +19,9 @@ const QUIET_USUAL: Duration = Duration::from_millis(250);
 /// For how long a request waits at most until a new replica has the whole database. In one region a small database takes
 /// milliseconds.
 const FILL_SECONDS: u64 = 2;
+/// How often the bucket is brought up to date while the replica is awake.
+const SAVE_SECONDS: (f64, f64) = (0.0, 86_400.0);
+const SAVE_USUAL: Duration = Duration::from_secs(10);
 /// How long making a connection may take: a client waits for it.
 const CONNECT_MS: u64 = 5_000;
 /// The least of what `DAYFLY_LOG` alone sets aside, and how many stores a log should hold (wit/lifecycle.wit).
@@ -29,6 +34,9 @@ pub struct Environment {
     pub config: Config,
     pub keys: Keys,
     pub confirm: Confirm,
+    /// Where state is stored. Nothing is sent to it before the first event.
+    pub bucket: Option<Arc<Bucket>>,
+    pub save_every: Duration,
     pub hold_folding: bool,
     /// Whether a write waits for others only while an earlier one is under way: unless it is said for how long.
     pub prompt: bool,
@@ -95,10 +103,16 @@ impl Environment {
             connect_ms: CONNECT_MS,
             ..AmqpConfig::new(variables.broker("DAYFLY_BROKER")?, cluster)
         };
-        let confirm = match variables.choice("DAYFLY_CONFIRM", &["broker", "local"])?.as_deref() {
-            Some("local") => Confirm::Local,
-            _ => Confirm::Broker,
-        };
+        let confirm = variables.choice("DAYFLY_CONFIRM", &Confirm::WORDS)?;
+        let confirm = confirm.and_then(|word| Confirm::of_word(&word)).unwrap_or(Confirm::Broker);
+        let bucket = variables.get("DAYFLY_DATA").map(|url| Bucket::open(&url, &config.cluster)).transpose();
+        let bucket = bucket.map_err(|reason| format!("DAYFLY_DATA {reason}"))?.map(Arc::new);
+        if confirm == Confirm::Stored && bucket.is_none() {
+            return Err("DAYFLY_CONFIRM can be `stored` only with DAYFLY_DATA".to_owned());
+        }
+        let bound = || format!("must be a number of seconds from {} to {}", SAVE_SECONDS.0, SAVE_SECONDS.1);
+        let save_every =
+            variables.read("DAYFLY_SAVE_SECONDS", bound, |text| seconds(text, SAVE_SECONDS))?.unwrap_or(SAVE_USUAL);
         let fill = Duration::from_secs(variables.number("DAYFLY_FILL_SECONDS", 0, 60)?.unwrap_or(FILL_SECONDS));
         let hold_folding = variables.switch("DAYFLY_HOLD_FOLDING")?.unwrap_or(false);
         let linger = variables.linger()?;
@@ -111,6 +125,8 @@ impl Environment {
             config,
             keys,
             confirm,
+            bucket,
+            save_every,
             hold_folding,
             prompt: burst_ms.is_none(),
             fill,
@@ -298,6 +314,8 @@ mod tests {
             ("DAYFLY_LINGER", "quiet:NaN", "quiet:SECONDS"),
             ("LINGER", "901", "0 to 900"),
             ("DAYFLY_CONFIRM", "never", "broker, local"),
+            ("DAYFLY_CONFIRM", "stored", "only with DAYFLY_DATA"),
+            ("DAYFLY_DATA", "/tmp/state", "s3://BUCKET/PREFIX"),
             ("DAYFLY_REPAIR_KIB", "32", "at least DAYFLY_FRAME_KIB"),
         ] {
             let reason = reason(&[BROKER, (name, value)]);

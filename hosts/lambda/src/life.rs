@@ -7,10 +7,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dayfly_engine::contract::{Request, Response};
 use dayfly_engine::{
-    AmqpBroker, Broker, BrokerError, Ended, Grant, InvokeError, Lease, Phase, Replica, ReplicaOptions, Runtime,
-    SystemWorld,
+    AmqpBroker, Broker, BrokerError, Ended, Grant, InvokeError, Lease, Objects, Phase, Replica, ReplicaOptions, Report,
+    Runtime, SystemWorld,
 };
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{info, warn};
 
@@ -147,6 +147,8 @@ impl Life {
         let options = ReplicaOptions {
             confirm: self.environment.confirm,
             confirm_ms: CONFIRM_MS,
+            objects: self.environment.bucket.clone().map(|bucket| bucket as Arc<dyn Objects>),
+            save_every_ms: self.environment.save_every.as_millis() as u64,
             hold_folding: self.environment.hold_folding,
             prompt: self.environment.prompt,
             lease: Lease::Granted { first: grant, margin_ms: FREEZE_MARGIN_MS },
@@ -158,6 +160,7 @@ impl Life {
             .await
             .map_err(|error| NoAnswer::NoReplica(format!("no replica could be started: {error}")))?;
         info!(replica = replica.name(), "started");
+        tokio::spawn(log_storing(replica.name().to_owned(), replica.news()));
         let present = Present { replica, started, filled_ms: Arc::new(OnceLock::new()) };
         let (mut report, filled) = (present.replica.watch(), Arc::downgrade(&present.filled_ms));
         tokio::spawn(async move {
@@ -169,7 +172,9 @@ impl Life {
             }
         });
         // Its first period begins with it; once this returns, it has begun.
-        present.replica.grant(grant).await;
+        if !present.replica.grant(grant).await {
+            return Err(NoAnswer::NoReplica(present.replica.ended().await.to_string()));
+        }
         Ok(present)
     }
 
@@ -203,6 +208,15 @@ impl Life {
             present.freeze(FREEZE_PATIENCE, deadline).await;
             present.tell_unsent();
         }
+    }
+}
+
+/// Logs what goes wrong with the bucket, until the replica ends.
+async fn log_storing(replica: String, mut reports: watch::Receiver<Report>) {
+    let mut logged = 0;
+    while let Ok(report) = reports.wait_for(|report| report.vault_errors > logged).await {
+        logged = report.vault_errors;
+        warn!(replica, "stored state: {}", report.vault_error.as_deref().unwrap_or_default());
     }
 }
 

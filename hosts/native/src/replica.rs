@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use dayfly_bucket::Bucket;
 use dayfly_engine::amqp::QueueType;
 use dayfly_engine::contract::Config;
 use dayfly_engine::{
-    AmqpBroker, AmqpConfig, Broker, BrokerError, Bus, BusConfig, Confirm, Keys, Limits, ReplicaOptions, Runtime,
-    StartError, usual_config,
+    AmqpBroker, AmqpConfig, Broker, BrokerError, Bus, BusConfig, Confirm, Keys, Limits, Objects, ReplicaOptions,
+    Runtime, StartError, archive, usual_config,
 };
 use dayfly_pages::Strangers;
 use tokio::net::TcpListener;
@@ -20,8 +21,8 @@ use crate::COMPONENT;
 use crate::client::Failure;
 use crate::settings::table::{
     ALLOW_HOST, ALLOW_ORIGIN, AWAKE_SECONDS, BROKER, BURST_MS, CA_FILE, CLUSTER, CLUSTER_KEYS, COMBINE_ABOVE,
-    COMBINE_MS, CONFIRM, FRAME_KIB, HOLD_FOLDING, INBOX_MIB, LISTEN, LOG, LOG_MIB, QUEUE_TYPE, REPAIR_KIB, RETENTION,
-    SAVE_SECONDS, STORE_MIB, TOKEN_KEYS,
+    COMBINE_MS, CONFIRM, DATA, FRAME_KIB, HOLD_FOLDING, INBOX_MIB, LISTEN, LOG, LOG_MIB, QUEUE_TYPE, REPAIR_KIB,
+    RETENTION, SAVE_SECONDS, STORE_MIB, TOKEN_KEYS,
 };
 use crate::settings::{Origin, Values};
 
@@ -44,6 +45,9 @@ pub fn config(values: &Values) -> Result<Config, Failure> {
     config.repair_bytes = values.number(&REPAIR_KIB) as u32 * 1024;
     if config.repair_bytes < config.frame_bytes {
         return Err(values.refuse(&REPAIR_KIB, "must be at least frame-kib: a repair brings whole frames"));
+    }
+    if confirm(values) == Confirm::Stored && values.text_given(&DATA).is_none() {
+        return Err(values.refuse(&CONFIRM, "can be `stored` only with --data"));
     }
     config.burst_ms = match is_prompt(values) && confirm(values) == Confirm::Local {
         true => UNAWAITED_BURST_MS,
@@ -99,6 +103,19 @@ pub fn options(values: &Values, config: Config) -> ReplicaOptions {
     options
 }
 
+/// The folder of --data, if that names one.
+pub fn folder(values: &Values) -> Option<&str> {
+    values.text_given(&DATA).filter(|data| !Bucket::is_url(data))
+}
+
+/// The bucket of --data, if that names one, after a trial of it. Blocks.
+pub fn bucket(values: &Values) -> anyhow::Result<Option<Arc<dyn Objects>>> {
+    let Some(url) = values.text_given(&DATA).filter(|data| Bucket::is_url(data)) else { return Ok(None) };
+    let bucket = Bucket::open(url, values.text(&CLUSTER)).map_err(|reason| values.refuse(&DATA, &reason))?;
+    run_on_this_thread(|_| async { Ok(archive::probe(&bucket).await?) })?;
+    Ok(Some(Arc::new(bucket)))
+}
+
 /// Where HTTP is served, with its URL.
 pub async fn listen(values: &Values) -> anyhow::Result<(TcpListener, String)> {
     let address = values.address(&LISTEN);
@@ -146,7 +163,7 @@ pub fn strangers(values: &Values, listener: &TcpListener) -> io::Result<Stranger
 }
 
 fn confirm(values: &Values) -> Confirm {
-    if values.text(&CONFIRM) == "local" { Confirm::Local } else { Confirm::Broker }
+    Confirm::of_word(values.text(&CONFIRM)).expect("the table has the same words")
 }
 
 /// Whether a write waits for others only while an earlier one is under way. Whoever says for how long writes are gathered wants

@@ -47,19 +47,30 @@ pub(super) fn encode(parts: impl Iterator<Item = Part>) -> Vec<Bundle> {
                 bundles.last_mut().expect("one was added")
             }
         };
-        let key_length = u8::try_from(part.key.len()).expect("a name has at most 64 characters");
-        let chunk_length = u32::try_from(part.chunk.len()).expect("an instance has less memory");
-        bundle.bytes.push(key_length);
-        bundle.bytes.extend_from_slice(part.key.as_bytes());
-        bundle.bytes.extend_from_slice(&chunk_length.to_le_bytes());
-        bundle.bytes.extend_from_slice(&part.chunk);
+        append(&mut bundle.bytes, &part);
         bundle.writers.insert(part.writer().to_owned());
     }
     bundles
 }
 
+/// Appends one bundle of all these parts, for a store that takes values of any length.
+pub fn encode_whole(bytes: &mut Vec<u8>, parts: Vec<Part>) {
+    bytes.reserve_exact(1 + parts.iter().map(Part::stored_bytes).sum::<usize>());
+    bytes.push(VERSION);
+    parts.into_iter().for_each(|part| append(bytes, &part));
+}
+
+fn append(bytes: &mut Vec<u8>, part: &Part) {
+    let key_length = u8::try_from(part.key.len()).expect("a name has at most 64 characters");
+    let chunk_length = u32::try_from(part.chunk.len()).expect("an instance has less memory");
+    bytes.push(key_length);
+    bytes.extend_from_slice(part.key.as_bytes());
+    bytes.extend_from_slice(&chunk_length.to_le_bytes());
+    bytes.extend_from_slice(&part.chunk);
+}
+
 /// The parts of a bundle; none if it is broken or of another version.
-pub(super) fn decode(bytes: &[u8]) -> Option<Vec<Part>> {
+pub fn decode(bytes: &[u8]) -> Option<Vec<Part>> {
     let (version, mut rest) = bytes.split_first()?;
     if *version != VERSION {
         return None;

@@ -17,7 +17,7 @@
 //! Small bundles are merged into larger ones as in a log-structured merge tree: few values to read at a start, and a
 //! write is stored again a logarithmic number of times.
 
-mod bundle;
+pub mod bundle;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

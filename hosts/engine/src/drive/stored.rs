@@ -4,20 +4,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use tokio::task::yield_now;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{Drive, End};
+use super::{Drive, End, unconfirmed};
 use crate::broker::BoxFuture;
-use crate::checkpoint::VaultError;
-use crate::contract::{Request, Response};
+use crate::checkpoint::{Vault, VaultError};
+use crate::contract::{Part, Request, Response, Saved};
 use crate::lost::CallError;
 
 /// Parts on their way into the vault, and the version that they make with what it has.
 pub(super) type Saving = BoxFuture<'static, (u64, Result<(), VaultError>)>;
 
+/// A save that has not begun.
+pub(super) type Work = BoxFuture<'static, Result<(), VaultError>>;
+
 /// How often the component is called while stored state is loaded, so that it can tell its peers that it still is.
-const LOADING_CALLS: Duration = Duration::from_millis(300);
+pub(super) const LOADING_CALLS: Duration = Duration::from_millis(300);
 
 /// How storing fares.
 #[derive(Debug, Default)]
@@ -28,6 +32,10 @@ pub(super) struct Storing {
     pub(super) outcome: Option<Result<(), VaultError>>,
     /// The `folding.generation` whose retired parts were given to the vault to remove.
     generation: Option<u64>,
+    /// The component has been handed the stored state, and has not started anew since. Nothing is saved otherwise.
+    is_loaded: bool,
+    /// Answers that wait for the next save.
+    waiting: Vec<oneshot::Sender<Result<(), VaultError>>>,
 }
 
 /// Waits for the vault; forever, if it has nothing to do.
@@ -39,13 +47,23 @@ pub(super) async fn saved(saving: Option<&mut Saving>) -> (u64, Result<(), Vault
 }
 
 impl Drive {
-    /// Hands in stored state. A vault that fails or a part that is broken costs only what repair will bring.
+    /// Hands in stored state.
     pub(super) async fn load(&mut self) -> Result<(), End> {
-        let Some(vault) = self.options.vault.clone() else { return Ok(()) };
         // It is of the component's former life, and so is its version.
         self.finish_saving().await;
         // A component that started anew counts its versions anew.
         self.saved_version = 0;
+        match (self.options.objects.clone(), self.options.vault.clone()) {
+            (Some(objects), _) => self.load_archive(&objects).await?,
+            (None, Some(vault)) => self.load_vault(&*vault).await?,
+            (None, None) => return Ok(()),
+        }
+        self.storing.is_loaded = true;
+        Ok(())
+    }
+
+    /// A vault that fails or a part that is broken costs only what repair will bring.
+    async fn load_vault(&mut self, vault: &dyn Vault) -> Result<(), End> {
         let mut loading = vault.load();
         let loaded = loop {
             match timeout(LOADING_CALLS, &mut loading).await {
@@ -70,12 +88,23 @@ impl Drive {
             }
         }
         self.instance.check_cluster_keys()?;
-        unread.iter().for_each(|error| self.note_vault_error(error));
-        self.storing.unread = unread.into();
+        self.note_unread(unread);
         Ok(())
     }
 
-    async fn call_while_loading(&mut self) -> Result<(), End> {
+    pub(super) fn note_unread(&mut self, unread: Vec<VaultError>) {
+        unread.iter().for_each(|error| self.note_vault_error(error));
+        self.storing.unread = unread.into();
+    }
+
+    /// The component has started anew: its state contains neither what it had read nor the writes that wait.
+    pub(super) fn forget_stored(&mut self) {
+        self.storing.is_loaded = false;
+        self.storing.waiting.clear();
+        self.archived = None;
+    }
+
+    pub(super) async fn call_while_loading(&mut self) -> Result<(), End> {
         let effects = self.instance.replay(&[], false)?;
         self.take(effects);
         // What it sends goes out meanwhile, also where all tasks share a thread.
@@ -89,28 +118,74 @@ impl Drive {
         if self.saving.is_none() { self.begin_saving() } else { Ok(()) }
     }
 
+    /// The same if answers wait for it. Writes that came during one save share the next.
+    pub(super) fn save_if_awaited(&mut self) -> Result<(), End> {
+        if self.storing.waiting.is_empty() { Ok(()) } else { self.save_ahead() }
+    }
+
+    /// Gives a way to a client on which an answer of success waits for the next save. That has the whole state, and so also what a write
+    /// relies on that changed nothing.
+    pub(super) fn once_stored(&mut self, client: oneshot::Sender<Response>) -> oneshot::Sender<Response> {
+        let ((answer, answered), (waiting, stored)) = (oneshot::channel::<Response>(), oneshot::channel());
+        self.storing.waiting.push(waiting);
+        let until = Instant::now() + Duration::from_millis(self.options.confirm_ms);
+        let name = self.attachment.name.clone();
+        tokio::spawn(async move {
+            let Ok(response) = answered.await else { return };
+            let unstored = |reason: &str| unconfirmed(&name, &format!("the write is not stored: {reason}"));
+            let response = match timeout_at(until, stored).await {
+                Ok(Ok(Ok(()))) => response,
+                Ok(Ok(Err(VaultError(reason)))) => unstored(&reason),
+                // The replica has ended, or started anew: the write is in doubt.
+                Ok(Err(_)) => return,
+                Err(_) => unstored("the store did not answer in time"),
+            };
+            drop(client.send(response));
+        });
+        answer
+    }
+
     /// Begins to save what has changed.
-    pub(super) fn begin_saving(&mut self) -> Result<(), End> {
-        let Some(vault) = self.options.vault.as_ref().map(Arc::clone) else { return Ok(()) };
-        let saved = self.instance.save(self.saved_version)?;
+    fn begin_saving(&mut self) -> Result<(), End> {
+        if !self.storing.is_loaded {
+            self.driver.saved(true, self.clock.now());
+            return Ok(());
+        }
+        let Saved { version, parts } = self.instance.save(self.saved_version)?;
+        let work = if self.archived.is_some() { self.append(parts)? } else { self.store_in_vault(parts)? };
+        let waiting = std::mem::take(&mut self.storing.waiting);
+        let answer = |outcome: Result<(), VaultError>| {
+            waiting.into_iter().for_each(|waiting| drop(waiting.send(outcome.clone())));
+            outcome
+        };
+        let Some(work) = work else {
+            self.saved_version = version;
+            self.driver.saved(true, self.clock.now());
+            drop(answer(Ok(())));
+            return Ok(());
+        };
+        // Goes on while the loop waits for something else.
+        let storing = tokio::spawn(async move { answer(work.await) });
+        self.saving = Some(Box::pin(async move {
+            let ending = |_| Err(VaultError("the process is ending".to_owned()));
+            (version, storing.await.unwrap_or_else(ending))
+        }));
+        Ok(())
+    }
+
+    /// How the parts that have changed are stored, and retired ones removed after that; none if there is nothing to do.
+    fn store_in_vault(&mut self, parts: Vec<Part>) -> Result<Option<Work>, End> {
+        let Some(vault) = self.options.vault.clone() else { return Ok(None) };
         let generation = self.instance.folding_generation()?;
         let is_known = self.storing.generation.replace(generation) == Some(generation) && self.saved_version != 0;
         let retired = if is_known { Vec::new() } else { self.instance.retired(&vault.keys())? };
-        if saved.parts.is_empty() && retired.is_empty() {
-            self.saved_version = saved.version;
-            self.driver.saved(true, self.clock.now());
-        } else {
-            // Goes on while the loop waits for something else.
-            let storing = tokio::spawn(async move {
-                vault.store(saved.parts).await?;
-                if retired.is_empty() { Ok(()) } else { vault.remove(retired).await }
-            });
-            self.saving = Some(Box::pin(async move {
-                let ending = |_| Err(VaultError("the process is ending".to_owned()));
-                (saved.version, storing.await.unwrap_or_else(ending))
-            }));
+        if parts.is_empty() && retired.is_empty() {
+            return Ok(None);
         }
-        Ok(())
+        Ok(Some(Box::pin(async move {
+            vault.store(parts).await?;
+            if retired.is_empty() { Ok(()) } else { vault.remove(retired).await }
+        })))
     }
 
     /// The vault has finished. What it could not store is given to it again the next time.
@@ -119,7 +194,7 @@ impl Drive {
         match &outcome {
             Ok(()) => {
                 // Whoever mended the place may have emptied it: then everything is given once more.
-                let recovered = matches!(self.storing.outcome, Some(Err(_)));
+                let recovered = self.options.vault.is_some() && matches!(self.storing.outcome, Some(Err(_)));
                 self.saved_version = if recovered { 0 } else { version };
             }
             Err(error) => {
@@ -143,17 +218,26 @@ impl Drive {
         }
     }
 
-    fn note_vault_error(&mut self, error: &VaultError) {
+    pub(super) fn note_vault_error(&mut self, error: &VaultError) {
         self.vault_errors += 1;
         self.vault_error = Some(error.0.clone());
     }
 
     /// Saves all that has changed, waits for it, and notes whether the vault has it.
     pub(super) async fn save(&mut self) -> Result<(), End> {
+        match self.options.objects.clone() {
+            Some(objects) => self.save_archive(&objects).await,
+            None => self.save_to_the_end().await,
+        }
+    }
+
+    /// The same, however long it takes. It may be cancelled.
+    pub(super) async fn save_to_the_end(&mut self) -> Result<(), End> {
+        self.stored_whole = false;
         self.finish_saving().await;
         self.begin_saving()?;
         self.finish_saving().await;
-        self.stored_whole = self.storing.outcome == Some(Ok(()));
+        self.stored_whole = self.storing.is_loaded && self.storing.outcome == Some(Ok(()));
         Ok(())
     }
 

@@ -41,6 +41,18 @@ Parameters:
     Default: main
     Description: The cluster's name. Clusters of different names share nothing, even on one broker
     AllowedPattern: "[A-Za-z0-9._-]{1,64}"
+  DataBucket:
+    Type: String
+    Default: ""
+    Description: >-
+      An S3 bucket of this region that keeps the database when all replicas are gone, below dayfly/CLUSTER/. It is not part of
+      the stack, so it outlives that too. Empty, nothing is stored
+    AllowedPattern: "([a-z0-9.-]{3,63})?"
+  Confirm:
+    Type: String
+    Default: broker
+    AllowedValues: [broker, local, stored]
+    Description: When a write is answered. With "stored" once DataBucket has it too
   Linger:
     Type: String
     Default: quiet
@@ -98,7 +110,15 @@ Parameters:
     AllowedValues: [x86_64, arm64]
     Description: The processor. For arm64 the zip of `cargo xtask package lambda --arm64` has to stand in CodeUri below
 
+Rules:
+  StoredNeedsBucket:
+    RuleCondition: !Equals [!Ref Confirm, stored]
+    Assertions:
+      - Assert: !Not [!Equals [!Ref DataBucket, ""]]
+        AssertDescription: Confirm can be "stored" only with a DataBucket
+
 Conditions:
+  HasBucket: !Not [!Equals [!Ref DataBucket, ""]]
   HasSecretVersion: !Not [!Equals [!Ref BrokerSecretVersion, ""]]
   HasTokenKeys: !Not [!Equals [!Ref TokenKeysSecret, ""]]
   HasClusterKeys: !Not [!Equals [!Ref ClusterKeysSecret, ""]]
@@ -128,6 +148,8 @@ Resources:
           DAYFLY_TOKEN_KEYS: !If [HasTokenKeys, !Sub "{{resolve:secretsmanager:${TokenKeysSecret}}}", ""]
           DAYFLY_CLUSTER_KEYS: !If [HasClusterKeys, !Sub "{{resolve:secretsmanager:${ClusterKeysSecret}}}", ""]
           DAYFLY_CLUSTER: !Ref Cluster
+          DAYFLY_DATA: !If [HasBucket, !Sub "s3://${DataBucket}/dayfly", ""]
+          DAYFLY_CONFIRM: !Ref Confirm
           DAYFLY_LINGER: !Ref Linger
           DAYFLY_STORE_MIB: !Ref StoreMiB
       EventInvokeConfig:
@@ -145,7 +167,7 @@ Resources:
     Properties:
       RetentionInDays: 14
 
-  # It may write its log, and nothing else: all other things go over the broker's own connection.
+  # It may write its log and use its part of the bucket, and nothing else: all other things go over the broker's own connection.
   ReplicaRole:
     Type: AWS::IAM::Role
     Properties:
@@ -163,6 +185,20 @@ Resources:
               - Effect: Allow
                 Action: [logs:CreateLogStream, logs:PutLogEvents]
                 Resource: !GetAtt Logs.Arn
+        - !If
+          - HasBucket
+          - PolicyName: data
+            PolicyDocument:
+              Version: "2012-10-17"
+              Statement:
+                # Not limited to the prefix: S3 says that an object is gone only to those who may list the bucket.
+                - Effect: Allow
+                  Action: s3:ListBucket
+                  Resource: !Sub "arn:${AWS::Partition}:s3:::${DataBucket}"
+                - Effect: Allow
+                  Action: [s3:GetObject, s3:PutObject, s3:DeleteObject]
+                  Resource: !Sub "arn:${AWS::Partition}:s3:::${DataBucket}/dayfly/${Cluster}/*"
+          - !Ref AWS::NoValue
 
   # The keeper without a machine. EventBridge's finest rate is a minute, and it may be up to a minute late.
   Fn::ForEach::Wakes:

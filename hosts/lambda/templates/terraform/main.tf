@@ -56,11 +56,20 @@ resource "aws_lambda_function" "replica" {
     variables = {
       DAYFLY_BROKER    = data.aws_secretsmanager_secret_version.broker.secret_string
       DAYFLY_CLUSTER   = var.cluster
+      DAYFLY_CONFIRM   = var.confirm
+      DAYFLY_DATA      = var.data_bucket == "" ? "" : "s3://${var.data_bucket}/dayfly"
       DAYFLY_LINGER    = var.linger
       DAYFLY_STORE_MIB = tostring(var.store_mib)
 
       DAYFLY_TOKEN_KEYS   = join(",", data.aws_secretsmanager_secret_version.token_keys[*].secret_string)
       DAYFLY_CLUSTER_KEYS = join(",", data.aws_secretsmanager_secret_version.cluster_keys[*].secret_string)
+    }
+  }
+
+  lifecycle {
+    precondition {
+      condition     = var.confirm != "stored" || var.data_bucket != ""
+      error_message = "confirm can be stored only with a data_bucket."
     }
   }
 
@@ -107,7 +116,7 @@ resource "aws_cloudwatch_log_group" "replica" {
   retention_in_days = 14
 }
 
-# It may write its log, and nothing else: all other things go over the broker's own connection.
+# It may write its log and use its part of the bucket, and nothing else: all other things go over the broker's own connection.
 resource "aws_iam_role" "replica" {
   name = "${var.name}-replica"
 
@@ -132,5 +141,34 @@ resource "aws_iam_role_policy" "log" {
       Action   = ["logs:CreateLogStream", "logs:PutLogEvents"]
       Resource = "${aws_cloudwatch_log_group.replica.arn}:*"
     }]
+  })
+}
+
+data "aws_s3_bucket" "data" {
+  count  = var.data_bucket == "" ? 0 : 1
+  bucket = var.data_bucket
+}
+
+resource "aws_iam_role_policy" "data" {
+  count = var.data_bucket == "" ? 0 : 1
+
+  name = "data"
+  role = aws_iam_role.replica.id
+
+  # Listing is not limited to the prefix: S3 says that an object is gone only to those who may list the bucket.
+  policy = jsonencode({
+    Version = "2012-10-17"
+    Statement = [
+      {
+        Effect   = "Allow"
+        Action   = ["s3:ListBucket"]
+        Resource = data.aws_s3_bucket.data[0].arn
+      },
+      {
+        Effect   = "Allow"
+        Action   = ["s3:GetObject", "s3:PutObject", "s3:DeleteObject"]
+        Resource = "${data.aws_s3_bucket.data[0].arn}/dayfly/${var.cluster}/*"
+      },
+    ]
   })
 }

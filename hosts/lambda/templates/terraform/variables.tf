@@ -32,6 +32,23 @@ variable "cluster" {
   }
 }
 
+variable "data_bucket" {
+  description = "An S3 bucket of this region that keeps the database when all replicas are gone, below dayfly/CLUSTER/. It is not managed here, so it outlives a destroy too. Empty: nothing is stored."
+  type        = string
+  default     = ""
+}
+
+variable "confirm" {
+  description = "When a write is answered: broker, local, or stored, once data_bucket has it too."
+  type        = string
+  default     = "broker"
+
+  validation {
+    condition     = contains(["broker", "local", "stored"], var.confirm)
+    error_message = "broker, local or stored."
+  }
+}
+
 variable "linger" {
   description = "How long a replica stays awake after it has answered a request, which is paid for: seconds, or \"quiet\" for as long as there is something to exchange."
   type        = string

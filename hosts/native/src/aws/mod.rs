@@ -1,7 +1,6 @@
 //! Signed requests to AWS.
 
-mod credentials;
 mod signature;
 
-pub use credentials::Credentials;
+pub use dayfly_bucket::Credentials;
 pub use signature::sign_for_lambda;

@@ -12,7 +12,7 @@ use sha2::{Digest, Sha256};
 use time::UtcDateTime;
 use ureq::http::request::Builder;
 
-use super::credentials::Credentials;
+use super::Credentials;
 use crate::client::path::RESERVED;
 
 /// Signs a request to the Invoke API or to a function URL. One that is malformed stays so, and fails when it is built.

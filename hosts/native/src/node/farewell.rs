@@ -20,6 +20,7 @@ pub struct Farewell<'a> {
     pub replica: &'a Replica,
     /// It freezes, so that it can come back under its name, and does not leave.
     pub keep: bool,
+    /// Where its state is stored, as a part of a sentence.
     pub data: Option<&'a str>,
 }
 
@@ -47,7 +48,7 @@ impl Farewell<'_> {
                     obstacle(&report)
                 );
             } else if let Some(data) = self.data {
-                info!(replica = name, "its state is still on its way into the folder {data}");
+                info!(replica = name, "its state is still on its way into {data}");
             }
         };
         if !is_done {
@@ -83,8 +84,8 @@ impl Farewell<'_> {
     fn given_up(&self, report: &Report) -> String {
         let unsent = format!("{} not sent", counted(report.unsent_writes as u64, "write"));
         match self.data {
-            Some(data) if report.stored_whole => format!("{unsent}; the folder {data} has all that was written"),
-            Some(data) => format!("{unsent}; the folder {data} lacks what came since it was last written"),
+            Some(data) if report.stored_whole => format!("{unsent}; {data} has all that was written"),
+            Some(data) => format!("{unsent}; {data} lacks what came since it was last written"),
             None => unsent,
         }
     }

@@ -44,11 +44,12 @@ does not wait, and says what it gives up.
 Examples:
   dayfly node --broker amqp://me:secret@broker.example/ --region eu
   DAYFLY_BROKER=amqp://… dayfly node --name eu-1 --data state --keep --listen 127.0.0.1:8081
+  DAYFLY_BROKER=amqp://… dayfly node --data s3://my-bucket/dayfly --confirm stored
   dayfly node --config eu.toml --log-format json --json
 
 Exit codes:
-  0    ended by a signal, in good order: all writes are sent, or in the folder of --data
-  1    refused by the broker, or the folder of --data is in use or cannot be written, or the replica was lost, or writes were
+  0    ended by a signal, in good order: all writes are sent, or stored in --data
+  1    refused by the broker, or --data is in use or cannot be read or written, or the replica was lost, or writes were
        given up that the broker did not take in time
   2    wrong usage
   3    the broker cannot be reached
@@ -90,7 +91,8 @@ pub fn run(args: &NodeArgs) -> Result<()> {
     if let Some(lease) = lease {
         options.lease = Lease::Standing { lease_ms: lease.as_millis() as u64 };
     }
-    if let Some(folder) = values.text_given(&DATA) {
+    options.objects = replica::bucket(&values)?;
+    if let Some(folder) = replica::folder(&values) {
         let vault = DirectoryVault::open(folder)?;
         let replicas = replicas_in(folder.as_ref()).unwrap_or_default();
         if let (false, Some(one)) = (DirectoryVault::has_parts(folder.as_ref()), replicas.first()) {
@@ -149,7 +151,9 @@ async fn node(
         ended = replica.ended() => return Err(end_failure(name, ended)),
     }
 
-    let farewell = Farewell { replica: &replica, keep: values.switch(&KEEP), data: values.text_given(&DATA) };
+    let kind = if replica::folder(values).is_some() { "folder" } else { "bucket" };
+    let data = values.text_given(&DATA).map(|data| format!("the {kind} {data}"));
+    let farewell = Farewell { replica: &replica, keep: values.switch(&KEEP), data: data.as_deref() };
     let wind_down = async {
         // The server closes its connections first: what is under way is answered.
         tell_over.send_replace(true);

@@ -1,5 +1,6 @@
 //! All settings, each once.
 
+use dayfly_engine::Confirm;
 use dayfly_engine::amqp::QueueType;
 
 use super::kind::Kind;
@@ -95,9 +96,9 @@ settings! {
             "How many replicas there are to be, in all regions together: 1 to 10,000";
         REGIONS: "regions" "NAME,…", Kind::Names(32), Default::Is("local"), UP;
             "The regions over which the replicas are spread";
-        CONFIRM: "confirm" "WHEN", Kind::Choice(&["broker", "local"]), Default::Is("broker"), REPLICAS;
+        CONFIRM: "confirm" "WHEN", Kind::Choice(&Confirm::WORDS), Default::Is("broker"), REPLICAS;
             "When a write is answered: `broker`, once the broker has confirmed it and it outlives its replica; \
-             `local`, once it is applied";
+             `local`, once it is applied; `stored`, once --data has it too and it outlives all replicas";
     }
 
     "HTTP server" {
@@ -187,11 +188,12 @@ settings! {
             Default::Told("with --log eight times --store-mib, at least 512"), LOGGED;
             "How much the log holds, in MiB: 16 to 1,048,576; implies --log. It should be at least eight times \
              --store-mib: a snapshot is written whenever a quarter of it is new";
-        DATA: "data" "FOLDER", Kind::Path,
+        DATA: "data" "FOLDER|URL", Kind::Path,
             Default::Told("none: state is in the replicas alone, and in the log if there is one"), REPLICAS;
             "Where state is stored and loaded from at the start. For `node` the folder is the replica's own; `up` \
              keeps a subfolder for each replica, and what a former run or a dead replica left is taken over by one \
-             that starts. One process has it at a time. Files that cannot be read are named in the log, and stay";
+             that starts. One process has it at a time. Files that cannot be read are named in the log, and stay. \
+             Or a bucket that all replicas share: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
         SAVE_SECONDS: "save-seconds" "SECONDS", Kind::Seconds(0.0, 86_400.0), Default::Is("10"), REPLICAS;
             "How often --data is brought up to date while a replica is awake, in seconds. 0: only when it is frozen or \
              leaves";

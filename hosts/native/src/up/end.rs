@@ -72,7 +72,7 @@ impl LocalPlatform {
         let sending =
             if unsent > 0 { format!("; {} not sent yet", counted(unsent as u64, "write")) } else { String::new() };
         let replicas = counted(living.len() as u64, "replica");
-        let storing = if self.settings.estate.is_some() { "to store what they hold and " } else { "" };
+        let storing = if self.settings.stores() { "to store what they hold and " } else { "" };
         let doing = format!("{storing}to send what they have written");
         (!living.is_empty()).then(|| format!("it waits for {replicas} {doing}{sending}"))
     }
@@ -81,7 +81,7 @@ impl LocalPlatform {
     pub async fn given_up(&self) -> Option<String> {
         // One that has not begun to leave has not counted its writes; one that is storing does not answer.
         let statuses: BTreeMap<String, Status> = self.statuses().await.into_iter().collect();
-        let (stores, is_leaving) = (self.settings.estate.is_some(), self.lock().closed);
+        let (stores, is_leaving) = (self.settings.stores(), self.lock().closed);
         let (mut unstored, mut unsent) = (0, 0);
         for (name, report) in self.living() {
             unstored += usize::from(stores && !(is_leaving && report.stored_whole));

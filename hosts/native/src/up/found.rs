@@ -72,7 +72,7 @@ impl LocalPlatform {
     async fn await_founder(&self, founder: &Replica) -> Result<(), StartError> {
         let mut report = founder.watch();
         let settled = report.wait_for(|report| report.complete || matches!(report.phase, Phase::Ended(_)));
-        if self.settings.estate.is_some() {
+        if self.settings.stores() {
             let waits = Duration::from_millis(self.settings.options.config.bootstrap_ms.into()) * FOUNDER_WAITS;
             // What became of it its report tells.
             let _ = timeout(waits, settled).await;
@@ -90,9 +90,9 @@ impl LocalPlatform {
     }
 
     pub fn founding_reason(&self) -> &'static str {
-        match self.settings.estate {
-            Some(_) => "what is stored is still being loaded",
-            None => "the first replica is still being started",
+        match self.settings.stores() {
+            true => "what is stored is still being loaded",
+            false => "the first replica is still being started",
         }
     }
 

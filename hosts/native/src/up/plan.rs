@@ -10,7 +10,7 @@ use crate::client::Failure;
 use crate::replica::{self, Brokerage};
 use crate::settings::Values;
 use crate::settings::table::{
-    AWAKE_SECONDS, CONCURRENCY, DATA, EPHEMERAL, IDLE, MAX_REPLICAS, MEAN_LIFE, QUEUE, REGIONS, RENEW, REPLICAS_NUMBER,
+    AWAKE_SECONDS, CONCURRENCY, EPHEMERAL, IDLE, MAX_REPLICAS, MEAN_LIFE, QUEUE, REGIONS, RENEW, REPLICAS_NUMBER,
     RETENTION, WAKE_WITHIN,
 };
 
@@ -80,7 +80,11 @@ impl Plan {
         Ok(Self {
             limits: replica::limits(&config, (replicas_max + replicas_max / 2 + INSTANCES_SPARE) as u32),
             settings: Settings {
-                options: ReplicaOptions { lease, ..replica::options(values, config) },
+                options: ReplicaOptions {
+                    lease,
+                    objects: replica::bucket(values)?,
+                    ..replica::options(values, config)
+                },
                 regions: regions(values, replicas)?,
                 founds: broker.is_private(),
                 name_mark: if broker.is_private() { String::new() } else { name_mark() },
@@ -89,7 +93,7 @@ impl Plan {
                 replicas_max,
                 queue_max: values.number(&QUEUE) as usize,
                 seed,
-                estate: values.text_given(&DATA).map(Estate::open).transpose()?.map(Arc::new),
+                estate: replica::folder(values).map(Estate::open).transpose()?.map(Arc::new),
             },
             policy: ephemeral.then_some(policy),
             broker,

@@ -36,8 +36,15 @@ pub struct Settings {
     pub replicas_max: usize,
     pub queue_max: usize,
     pub seed: u64,
-    /// Where state is stored; none: nowhere.
+    /// The folder where state is stored, if it is one.
     pub estate: Option<Arc<Estate>>,
+}
+
+impl Settings {
+    /// Whether state is stored, in a folder or a bucket.
+    pub fn stores(&self) -> bool {
+        self.estate.is_some() || self.options.stores()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,9 +8,12 @@ const NONE: &str = "there are no AWS credentials: set AWS_ACCESS_KEY_ID and AWS_
                     credential_process are not asked: eval \"$(aws configure export-credentials --format env)\" takes a \
                     key pair from there";
 
+/// A key pair of AWS.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
+    /// Names the pair.
     pub access_key_id: String,
+    /// Signs requests.
     pub secret_access_key: String,
     /// Belongs to temporary key pairs.
     pub session_token: Option<String>,
@@ -32,9 +35,9 @@ impl Credentials {
     /// Looks them up, as AWS's own tools do: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`; without
     /// those the profile that `AWS_PROFILE` names, or `default`, of the file at `AWS_SHARED_CREDENTIALS_FILE`, or
     /// `~/.aws/credentials`. An error says that there are none, or what is wrong with them.
-    /// Read anew for each call, they may be renewed while the keeper runs.
+    /// Read anew for each call, they may be renewed while the program runs.
     pub fn find() -> Result<Self, String> {
-        Self::find_in(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))?.ok_or_else(|| NONE.to_owned())
+        Self::find_in(crate::provider::variable)?.ok_or_else(|| NONE.to_owned())
     }
 
     fn find_in(variable: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, String> {

@@ -1,0 +1,118 @@
+//! The stores of the clouds. Each is given its credentials: without any, `object_store` would ask the cloud's metadata address.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use object_store::aws::{AmazonS3Builder, AwsCredential};
+use object_store::{BackoffConfig, CredentialProvider, ObjectStore, RetryConfig};
+use ureq::http::Uri;
+
+use crate::credentials::Credentials;
+use crate::transport::Transport;
+
+pub(crate) const FORMS: &str = match cfg!(feature = "all-clouds") {
+    true => "must name a bucket as s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX",
+    false => "must name a bucket as s3://BUCKET/PREFIX",
+};
+
+/// Few and soon: clients may be waiting, and a replica repeats a save that failed.
+const RETRY: RetryConfig = RetryConfig {
+    backoff: BackoffConfig { init_backoff: Duration::from_millis(50), max_backoff: Duration::from_secs(1), base: 3.0 },
+    max_retries: 3,
+    retry_timeout: Duration::from_secs(8),
+};
+
+type Opened = Result<Box<dyn ObjectStore>, Box<dyn std::error::Error>>;
+
+/// None: the scheme is unknown.
+pub(crate) fn open(scheme: &str, bucket: &str) -> Option<Opened> {
+    match scheme {
+        "s3" => Some(s3(bucket)),
+        #[cfg(feature = "all-clouds")]
+        "gs" => Some(google(bucket)),
+        #[cfg(feature = "all-clouds")]
+        "az" => Some(azure(bucket)),
+        _ => None,
+    }
+}
+
+fn s3(bucket: &str) -> Opened {
+    Credentials::find()?;
+    let region =
+        variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION")).unwrap_or_else(|| "us-east-1".to_owned());
+    if !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
+        return Err(format!("AWS_REGION must name a region, and is {region:?}").into());
+    }
+    let builder = AmazonS3Builder::new()
+        .with_bucket_name(bucket)
+        .with_region(region)
+        .with_credentials(Arc::new(FoundCredentials))
+        // Not every store has it.
+        .with_disable_bulk_delete(true)
+        .with_retry(RETRY)
+        .with_http_connector(Transport::new(variable("AWS_CA_BUNDLE"))?);
+    let builder = match endpoint("AWS_ENDPOINT_URL_S3")?.or(endpoint("AWS_ENDPOINT_URL")?) {
+        Some(endpoint) => builder.with_endpoint(endpoint),
+        // AWS's certificate does not cover names with dots.
+        None => builder.with_virtual_hosted_style_request(!bucket.contains('.')),
+    };
+    Ok(Box::new(builder.build()?))
+}
+
+#[cfg(feature = "all-clouds")]
+fn google(bucket: &str) -> Opened {
+    let missing = "GOOGLE_APPLICATION_CREDENTIALS must name the key file of a service account";
+    let builder = object_store::gcp::GoogleCloudStorageBuilder::new()
+        .with_bucket_name(bucket)
+        .with_service_account_path(variable("GOOGLE_APPLICATION_CREDENTIALS").ok_or(missing)?);
+    Ok(Box::new(builder.with_retry(RETRY).with_http_connector(Transport::new(None)?).build()?))
+}
+
+#[cfg(feature = "all-clouds")]
+fn azure(container: &str) -> Opened {
+    let missing = "AZURE_STORAGE_ACCOUNT and AZURE_STORAGE_KEY must be set";
+    let mut builder = object_store::azure::MicrosoftAzureBuilder::new()
+        .with_container_name(container)
+        .with_account(variable("AZURE_STORAGE_ACCOUNT").ok_or(missing)?)
+        .with_access_key(variable("AZURE_STORAGE_KEY").ok_or(missing)?);
+    if let Some(endpoint) = endpoint("AZURE_STORAGE_SERVICE_ENDPOINT")? {
+        builder = builder.with_endpoint(endpoint);
+    }
+    Ok(Box::new(builder.with_retry(RETRY).with_http_connector(Transport::new(None)?).build()?))
+}
+
+pub(crate) fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// Checked here, since `object_store` panics when it signs a request to a malformed URL.
+fn endpoint(name: &str) -> Result<Option<String>, String> {
+    let is_url = |text: &str| {
+        text.parse::<Uri>().is_ok() && url::Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https"))
+    };
+    match variable(name) {
+        Some(text) if !is_url(&text) => Err(format!("{name} must be http://HOST:PORT or https://HOST")),
+        endpoint => Ok(endpoint),
+    }
+}
+
+/// Looks the keys up for each request, so that those in a file can be renewed.
+#[derive(Debug)]
+struct FoundCredentials;
+
+#[async_trait]
+impl CredentialProvider for FoundCredentials {
+    type Credential = AwsCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        let unfit = |reason: String| object_store::Error::Generic { store: "S3", source: reason.into() };
+        let Credentials { access_key_id: key_id, secret_access_key: secret_key, session_token: token } =
+            Credentials::find().map_err(unfit)?;
+        // They become headers.
+        if token.iter().chain([&key_id]).any(|text| !text.bytes().all(|byte| byte.is_ascii_graphic())) {
+            return Err(unfit("the id of the key or the session token has a space or a line break in it".to_owned()));
+        }
+        Ok(Arc::new(AwsCredential { key_id, secret_key, token }))
+    }
+}

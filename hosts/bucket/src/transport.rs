@@ -1,0 +1,93 @@
+//! HTTP for `object_store`, by the client that the program has already. Its own would bring a second one, and a second TLS.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use http_body_util::BodyExt;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+};
+use ureq::http::{Method, Request};
+use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
+use ureq::{Agent, AsSendBody};
+
+/// How long a request may take, and for how many bytes it gets a second more.
+const REQUEST_MAX: Duration = Duration::from_secs(5);
+const BYTES_A_SECOND_MIN: usize = 256 << 10;
+/// By how much an answer may be longer than expected: a page of a listing fits.
+const UNEXPECTED_BYTES_MAX: usize = 16 << 20;
+/// As many as a replica has requests under way.
+const IDLE_CONNECTIONS: usize = 10;
+
+/// With a request: how long its answer will be.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ExpectedBytes(pub(crate) usize);
+
+#[derive(Clone, Debug)]
+pub(crate) struct Transport {
+    /// Goes by the proxy of the environment, if there is one.
+    remote: Agent,
+    local: Agent,
+}
+
+impl Transport {
+    /// One that trusts the authorities in this file (PEM), or the usual ones.
+    pub(crate) fn new(authorities: Option<String>) -> Result<Self, String> {
+        let roots = authorities.map_or(Ok(RootCerts::WebPki), |path| roots(&path))?;
+        let config = || {
+            Agent::config_builder()
+                .http_status_as_error(false)
+                .max_redirects(0)
+                .max_idle_connections_per_host(IDLE_CONNECTIONS)
+                .tls_config(TlsConfig::builder().root_certs(roots.clone()).build())
+        };
+        Ok(Self { remote: config().build().into(), local: config().proxy(None).build().into() })
+    }
+
+    fn send(&self, request: Request<impl AsSendBody>, sent_bytes: usize) -> Result<HttpResponse, ureq::Error> {
+        let host = request.uri().host().unwrap_or_default().trim_matches(['[', ']']);
+        let is_local = host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+        let agent = if is_local { &self.local } else { &self.remote };
+        let expected = request.extensions().get().map_or(0, |ExpectedBytes(bytes)| *bytes);
+        let limit = REQUEST_MAX + Duration::from_secs(((sent_bytes + expected) / BYTES_A_SECOND_MIN) as u64);
+        let (head, mut body) =
+            agent.run(agent.configure_request(request).timeout_global(Some(limit)).build())?.into_parts();
+        let body = body.with_config().limit((expected + UNEXPECTED_BYTES_MAX) as u64).read_to_vec()?;
+        Ok(HttpResponse::from_parts(head, body.into()))
+    }
+}
+
+fn roots(path: &str) -> Result<RootCerts, String> {
+    let pem = std::fs::read(path).map_err(|error| format!("{path} cannot be read: {error}"))?;
+    let certificate = |item| if let Ok(PemItem::Certificate(found)) = item { Some(found) } else { None };
+    let certificates: Vec<_> = parse_pem(&pem).take_while(Result::is_ok).filter_map(certificate).collect();
+    if certificates.is_empty() { Err(format!("{path} holds no certificate in PEM")) } else { Ok(certificates.into()) }
+}
+
+impl HttpConnector for Transport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let (head, body) = request.into_parts();
+        let (transport, body) = (self.clone(), body.collect().await?.to_bytes());
+        let host = head.uri.host().unwrap_or_default().to_owned();
+        let sent = tokio::task::spawn_blocking(move || match head.method {
+            Method::PUT | Method::POST => transport.send(Request::from_parts(head, &body[..]), body.len()),
+            _ => transport.send(Request::from_parts(head, ()), 0),
+        });
+        let reason = match sent.await.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))? {
+            Ok(response) => return Ok(response),
+            Err(ureq::Error::Timeout(_)) => format!("{host} does not answer in time"),
+            Err(error) => format!("{host} cannot be reached ({error})"),
+        };
+        // The kind that is always tried again: a key only ever gets the same bytes, so each request may be repeated.
+        Err(HttpError::new_boxed(HttpErrorKind::Request, reason.into()))
+    }
+}

@@ -1,0 +1,211 @@
+//! Stored state in an object store that all replicas share, without locks.
+//!
+//! The rules are those of `dayfly-shelf`: no object is overwritten, and one is deleted only when a later one contains it. A save is one
+//! object, so it is stored whole or not at all. Together the objects contain each state that a replica has saved.
+//!
+//! Replicas append what has changed. Now and then one merges: it joins the objects of the others into its state, stores all that it has
+//! of their writers, and deletes them.
+
+mod catalog;
+mod object;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use dayfly_shelf::Part;
+use futures_util::future::try_join_all;
+
+use self::catalog::{Catalog, Listing, Scope};
+pub(crate) use self::object::Name;
+use crate::broker::BoxFuture;
+use crate::checkpoint::VaultError;
+use crate::world::system_now_ms;
+
+/// How many requests are under way at a time, and for how many bytes, unless one object alone is longer.
+const AT_ONCE: usize = 8;
+const AT_ONCE_BYTES: usize = 8 << 20;
+/// How often a load lists the objects before it gives up, because others keep replacing them.
+const LISTINGS_MAX: usize = 50;
+
+/// The objects of one cluster. A listing has every object that is there from its beginning to its end. Each call ends within a bounded
+/// time, and its error names the place, as `Display` does.
+pub trait Objects: fmt::Display + Send + Sync {
+    /// All keys, with the lengths of their objects.
+    fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, VaultError>>;
+    /// An object that was listed with this length; none if it is gone.
+    fn get(&self, key: String, bytes: usize) -> BoxFuture<'_, Result<Option<Bytes>, VaultError>>;
+    /// Stores an object, whole or not at all. After an error it may be there, or still come.
+    fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), VaultError>>;
+    /// Deletes an object, if it is there.
+    fn delete(&self, key: String) -> BoxFuture<'_, Result<(), VaultError>>;
+}
+
+/// Tries each kind of request that a replica makes.
+///
+/// # Errors
+/// One of them fails.
+pub async fn probe(objects: &dyn Objects) -> Result<(), VaultError> {
+    // A claim that is over: if it is left, a replica deletes it.
+    let key = object::claim(0);
+    objects.list().await?;
+    objects.put(key.clone(), Bytes::new()).await?;
+    objects.get(key.clone(), 0).await?;
+    objects.delete(key).await
+}
+
+/// The replica whose state is stored. Every call fails once it has dropped that state.
+pub(crate) trait Holder {
+    /// Joins parts. Gives the reason if one was refused.
+    async fn join(&self, parts: Vec<Part>) -> Result<Option<String>, VaultError>;
+    /// Those of these writers that are forgotten.
+    async fn retired(&self, writers: Vec<String>) -> Result<Vec<String>, VaultError>;
+    /// All parts, and the keys of those that have changed since the last save that succeeded.
+    async fn snapshot(&self) -> Result<(Vec<Part>, Vec<String>), VaultError>;
+}
+
+/// The store as one incarnation of a replica knows it.
+pub(crate) struct Archive {
+    objects: Arc<dyn Objects>,
+    catalog: Mutex<Catalog>,
+}
+
+impl Archive {
+    pub(crate) fn new(objects: Arc<dyn Objects>) -> Self {
+        Self { objects, catalog: Mutex::default() }
+    }
+
+    /// Hands in all that was stored before this call, also while others append and merge.
+    pub(crate) async fn load(&self, holder: &impl Holder) -> Result<(), VaultError> {
+        // A listing is no snapshot: during a merge it can miss both the old objects and the new one. The next listing has the new one.
+        let mut was_whole = false;
+        for _ in 0..LISTINGS_MAX {
+            let listing = self.list().await?;
+            let is_whole = self.read(&listing, holder).await?;
+            if is_whole && was_whole {
+                return self.catalog().end_load(&listing);
+            }
+            was_whole |= is_whole;
+        }
+        Err(VaultError(format!("{} cannot be read: its objects are replaced faster than they arrive", self.objects)))
+    }
+
+    /// Stores parts as one object.
+    pub(crate) async fn append(&self, name: Name, parts: Vec<Part>) -> Result<(), VaultError> {
+        let writers = self.catalog().note_parts(&parts);
+        self.objects.put(name.to_string(), object::encode(parts)).await?;
+        self.catalog().note_contained(name, writers);
+        Ok(())
+    }
+
+    /// Deletes what is superseded, and merges if that is due and nobody else does. Whether nothing is left to do.
+    pub(crate) async fn tidy(&self, holder: &impl Holder) -> Result<bool, VaultError> {
+        let listing = self.list().await?;
+        let (garbage, is_all) = self.catalog().garbage(&listing);
+        self.delete(garbage).await?;
+        if self.due(&listing, holder).await?.is_none() {
+            return Ok(is_all);
+        }
+        if listing.claims.is_empty() {
+            // Only saves work: if two merge at once, both results are right, and are merged later.
+            let claim = object::claim(system_now_ms());
+            self.objects.put(claim.clone(), Bytes::new()).await?;
+            let merged = self.merge(&claim, holder).await;
+            merged.and(self.objects.delete(claim).await)?;
+        }
+        Ok(false)
+    }
+
+    /// Has the next merge replace everything, as after a change of the cluster key.
+    pub(crate) fn replace_all(&self) {
+        self.catalog().replaces_all = true;
+    }
+
+    /// What is wrong with each object that could not be taken in.
+    pub(crate) fn unread(&self) -> Vec<VaultError> {
+        self.catalog().unread.values().map(VaultError::left).collect()
+    }
+
+    async fn merge(&self, claim: &str, holder: &impl Holder) -> Result<(), VaultError> {
+        let listing = self.list().await?;
+        if listing.claims.first().is_some_and(|first| first != claim) || self.due(&listing, holder).await?.is_none() {
+            return Ok(());
+        }
+        self.read(&listing, holder).await?;
+        let Some(scope) = self.due(&listing, holder).await? else { return Ok(()) };
+        // Chosen before the snapshot, which therefore contains them.
+        let replaced = self.catalog().replaced(&listing, &scope);
+        let (mut parts, unsaved) = holder.snapshot().await?;
+        self.catalog().note_state(&parts);
+        // A part may lack an entry because an unsaved one has what replaced it.
+        let unsaved = BTreeSet::from_iter(unsaved);
+        parts.retain(|part| scope.has(part.writer()) || unsaved.contains(&part.key));
+        if !parts.is_empty() {
+            self.append(Name::fresh(), parts).await?;
+        }
+        self.delete(replaced).await?;
+        self.catalog().replaces_all = false;
+        Ok(())
+    }
+
+    async fn due(&self, listing: &Listing, holder: &impl Holder) -> Result<Option<Scope>, VaultError> {
+        let writers = self.catalog().writers();
+        let retired = holder.retired(writers).await?;
+        Ok(self.catalog().due(listing, &retired.into_iter().collect()))
+    }
+
+    /// Hands in the objects that were not read yet. Whether all were still there.
+    async fn read(&self, listing: &Listing, holder: &impl Holder) -> Result<bool, VaultError> {
+        let mut unknown = self.catalog().unknown(listing).into_iter().peekable();
+        let mut is_whole = true;
+        while unknown.peek().is_some() {
+            let (mut batch, mut total) = (Vec::new(), 0);
+            while let Some((name, bytes)) = unknown
+                .next_if(|(_, bytes)| batch.is_empty() || (batch.len() < AT_ONCE && total + bytes <= AT_ONCE_BYTES))
+            {
+                total += bytes;
+                batch.push(async move { self.objects.get(name.to_string(), bytes).await.map(|body| (name, body)) });
+            }
+            for (name, body) in try_join_all(batch).await? {
+                match body {
+                    Some(body) => self.hand_in(name, body, holder).await?,
+                    None => is_whole = false,
+                }
+            }
+        }
+        Ok(is_whole)
+    }
+
+    async fn hand_in(&self, name: Name, body: Bytes, holder: &impl Holder) -> Result<(), VaultError> {
+        let problem = match object::decode(body) {
+            None => "is broken, or of a later version".to_owned(),
+            Some(parts) => {
+                let writers = self.catalog().note_read(&parts);
+                let Some(reason) = holder.join(parts).await? else {
+                    self.catalog().note_contained(name, writers);
+                    return Ok(());
+                };
+                format!("cannot be used: {reason}")
+            }
+        };
+        self.catalog().unread.insert(name, format!("{}/{name} {problem}", self.objects));
+        Ok(())
+    }
+
+    async fn list(&self) -> Result<Listing, VaultError> {
+        Ok(Listing::of(self.objects.list().await?, system_now_ms()))
+    }
+
+    async fn delete(&self, keys: Vec<String>) -> Result<(), VaultError> {
+        for keys in keys.chunks(AT_ONCE) {
+            try_join_all(keys.iter().map(|key| self.objects.delete(key.clone()))).await?;
+        }
+        Ok(())
+    }
+
+    fn catalog(&self) -> MutexGuard<'_, Catalog> {
+        // An object that it fails to name is only read again.
+        self.catalog.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,181 @@
+//! What a replica knows of the objects, and which of them are to be merged or deleted. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dayfly_shelf::Part;
+
+use super::object::{self, Name};
+use crate::checkpoint::VaultError;
+
+/// For how long a claim keeps others from merging, in milliseconds. Its replica may be dead.
+const CLAIM_MS: u64 = 30_000;
+/// By how many bytes the objects may exceed one and a half times the state before all are merged.
+const WASTE_BYTES_MAX: usize = 16 << 10;
+/// How many small objects there may be, each of which costs a newcomer a request. Small is what takes less than an even share of so many.
+const SMALL_MAX: usize = 16;
+
+type Writers = BTreeSet<String>;
+
+/// The keys of a store by their kinds. Those of no kind are somebody else's, and are left alone.
+#[derive(Debug, Default)]
+pub(super) struct Listing {
+    /// The last object of each chain with its length, oldest first.
+    heads: Vec<(Name, usize)>,
+    superseded: Vec<Name>,
+    /// Those that hold, oldest first.
+    pub(super) claims: Vec<String>,
+    stale_claims: Vec<String>,
+}
+
+impl Listing {
+    pub(super) fn of(objects: BTreeMap<String, usize>, now_ms: u64) -> Self {
+        let (mut listing, mut named) = (Self::default(), BTreeMap::new());
+        for (key, bytes) in objects {
+            match object::claimed_at(&key) {
+                Some(ms) if ms.abs_diff(now_ms) < CLAIM_MS => listing.claims.push(key),
+                Some(_) => listing.stale_claims.push(key),
+                None => named.extend(Name::parse(&key).map(|name| (name, bytes))),
+            }
+        }
+        for (name, bytes) in named {
+            let earlier = listing.heads.pop_if(|(last, _)| last.chain == name.chain);
+            listing.superseded.extend(earlier.map(|(name, _)| name));
+            listing.heads.push((name, bytes));
+        }
+        listing
+    }
+
+    fn names(&self) -> impl Iterator<Item = &Name> {
+        self.superseded.iter().chain(self.heads.iter().map(|(name, _)| name))
+    }
+
+    fn bytes(&self, counts: impl Fn(&Name) -> bool) -> usize {
+        self.heads.iter().filter(|(name, _)| counts(name)).map(|(_, bytes)| bytes).sum()
+    }
+}
+
+/// The writers that a merge stores, each with all its parts: replicas cut a writer's dots into parts differently.
+#[derive(Debug)]
+pub(super) enum Scope {
+    All,
+    Of(Writers),
+}
+
+impl Scope {
+    pub(super) fn has(&self, writer: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Of(writers) => writers.contains(writer),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Catalog {
+    /// The objects that the replica's state contains, with the writers that they name. A merge replaces no others.
+    contained: BTreeMap<Name, Writers>,
+    /// The objects that could not be taken in, and why.
+    pub(super) unread: BTreeMap<Name, String>,
+    /// The objects of the last listing.
+    listed: BTreeSet<Name>,
+    /// The length of each part: an estimate of the state's size that needs no encoding of it.
+    lengths: BTreeMap<String, usize>,
+    is_loaded: bool,
+    pub(super) replaces_all: bool,
+}
+
+impl Catalog {
+    /// Notes parts of the present state, and gives their writers.
+    pub(super) fn note_parts(&mut self, parts: &[Part]) -> Writers {
+        self.lengths.extend(parts.iter().map(|part| (part.key.clone(), part.stored_bytes())));
+        writers_of(parts)
+    }
+
+    /// The same for parts of an object. After the load the replica's own saves are more recent.
+    pub(super) fn note_read(&mut self, parts: &[Part]) -> Writers {
+        if self.is_loaded { writers_of(parts) } else { self.note_parts(parts) }
+    }
+
+    /// Notes all parts that there are.
+    pub(super) fn note_state(&mut self, parts: &[Part]) {
+        self.lengths.clear();
+        self.note_parts(parts);
+    }
+
+    pub(super) fn note_contained(&mut self, name: Name, writers: Writers) {
+        self.contained.insert(name, writers);
+    }
+
+    /// Fails if most of what is stored could not be taken in: the rest must not pass for the database.
+    pub(super) fn end_load(&mut self, listing: &Listing) -> Result<(), VaultError> {
+        self.is_loaded = true;
+        self.note_listing(listing);
+        let is_most = 2 * listing.bytes(|name| self.unread.contains_key(name)) >= listing.bytes(|_| true);
+        match self.unread.values().next().filter(|_| is_most) {
+            Some(problem) => Err(VaultError(format!("{problem}; to start without it, move it away"))),
+            None => Ok(()),
+        }
+    }
+
+    /// The objects to read, with their lengths.
+    pub(super) fn unknown(&self, listing: &Listing) -> Vec<(Name, usize)> {
+        let is_known = |name| self.contained.contains_key(name) || self.unread.contains_key(name);
+        listing.heads.iter().filter(|(name, _)| !is_known(name)).copied().collect()
+    }
+
+    /// The keys to delete without a merge, and whether that is all that is superseded. An object that is new here is left to the replica
+    /// that stored it: a newcomer may be about to read it.
+    pub(super) fn garbage(&mut self, listing: &Listing) -> (Vec<String>, bool) {
+        let of_use = |name: &Name| self.unread.keys().any(|unread| unread.chain == name.chain);
+        let superseded = listing.superseded.iter().filter(|name| !of_use(name));
+        let (old, new): (Vec<&Name>, Vec<&Name>) =
+            superseded.partition(|name| self.listed.contains(name) || self.contained.contains_key(name));
+        self.note_listing(listing);
+        (old.into_iter().map(Name::to_string).chain(listing.stale_claims.clone()).collect(), new.is_empty())
+    }
+
+    fn note_listing(&mut self, listing: &Listing) {
+        self.listed = listing.names().copied().collect();
+        self.contained.retain(|name, _| self.listed.contains(name));
+        self.unread.retain(|name, _| self.listed.contains(name));
+    }
+
+    /// The writers that objects are known to name.
+    pub(super) fn writers(&self) -> Vec<String> {
+        BTreeSet::from_iter(self.contained.values().flatten()).into_iter().cloned().collect()
+    }
+
+    /// What to merge, if anything.
+    pub(super) fn due(&self, listing: &Listing, retired: &Writers) -> Option<Scope> {
+        let live: usize = self.lengths.values().sum();
+        let stored = listing.bytes(|name| !self.unread.contains_key(name));
+        // Too little: somebody has deleted objects, or writers were forgotten since the lengths were noted.
+        if self.replaces_all || stored > live + live / 2 + WASTE_BYTES_MAX || stored < live / 2 {
+            return Some(Scope::All);
+        }
+        let small_bytes = (live / SMALL_MAX).max(WASTE_BYTES_MAX);
+        let (mut writers, mut small, mut has_retired) = (Writers::new(), 0, false);
+        for (name, bytes) in listing.heads.iter().filter(|(name, _)| !self.unread.contains_key(name)) {
+            let named = self.contained.get(name);
+            let (is_small, is_outdated) = (*bytes < small_bytes, named.is_some_and(|it| !it.is_disjoint(retired)));
+            small += usize::from(is_small);
+            has_retired |= is_outdated;
+            if is_small || is_outdated {
+                writers.extend(named.into_iter().flatten().cloned());
+            }
+        }
+        (small > SMALL_MAX || has_retired).then_some(Scope::Of(writers))
+    }
+
+    /// The keys that a merge makes needless.
+    pub(super) fn replaced(&self, listing: &Listing, scope: &Scope) -> Vec<String> {
+        let is_covered = |name| self.contained.get(name).is_some_and(|named| named.iter().all(|it| scope.has(it)));
+        let chains: BTreeSet<_> =
+            listing.heads.iter().filter(|(name, _)| is_covered(name)).map(|(name, _)| name.chain).collect();
+        listing.names().filter(|name| chains.contains(&name.chain)).map(Name::to_string).collect()
+    }
+}
+
+fn writers_of(parts: &[Part]) -> Writers {
+    parts.iter().map(|part| part.writer().to_owned()).collect()
+}

@@ -1,0 +1,81 @@
+//! The names and the bytes of objects.
+//!
+//! | key | object |
+//! |---|---|
+//! | `state-TIME-RANDOM-NUMBER` | a magic line, the SHA-256 of the rest, and a bundle of parts |
+//! | `claim-TIME-RANDOM` | empty; a replica began to merge at this time |
+
+use std::fmt;
+
+use bytes::Bytes;
+use dayfly_shelf::{Part, bundle};
+use sha2::{Digest, Sha256};
+
+use crate::world::{SystemWorld, World, system_now_ms};
+
+const MAGIC: &[u8] = b"dayfly-object-1\n";
+const HASH_LEN: usize = 32;
+
+/// The name of an object with parts. It contains the objects of its chain that have lower numbers, so nobody reads those.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Name {
+    /// When the chain began, in milliseconds since 1970, and random bits.
+    pub(super) chain: (u64, u64),
+    number: u64,
+}
+
+impl Name {
+    /// The first of a new chain.
+    pub(crate) fn fresh() -> Self {
+        Self { chain: (system_now_ms(), SystemWorld.random_u64()), number: 0 }
+    }
+
+    /// The next of the same chain.
+    pub(crate) fn next(self) -> Self {
+        Self { number: self.number + 1, ..self }
+    }
+
+    pub(super) fn parse(key: &str) -> Option<Self> {
+        let [ms, random, number] = numbers(key.strip_prefix("state-")?)?;
+        Some(Self { chain: (ms, random), number }).filter(|name| name.to_string() == key)
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "state-{:012x}-{:016x}-{:08x}", self.chain.0, self.chain.1, self.number)
+    }
+}
+
+/// The key of a new claim.
+pub(super) fn claim(now_ms: u64) -> String {
+    claim_key([now_ms, SystemWorld.random_u64()])
+}
+
+/// When a claim was made; none for other keys.
+pub(super) fn claimed_at(key: &str) -> Option<u64> {
+    numbers(key.strip_prefix("claim-")?).filter(|numbers| claim_key(*numbers) == key).map(|[ms, _]| ms)
+}
+
+fn claim_key([ms, random]: [u64; 2]) -> String {
+    format!("claim-{ms:012x}-{random:016x}")
+}
+
+fn numbers<const N: usize>(text: &str) -> Option<[u64; N]> {
+    let numbers: Option<Vec<u64>> = text.split('-').map(|number| u64::from_str_radix(number, 16).ok()).collect();
+    numbers?.try_into().ok()
+}
+
+pub(super) fn encode(parts: Vec<Part>) -> Bytes {
+    let mut bytes = [MAGIC, &[0; HASH_LEN]].concat();
+    bundle::encode_whole(&mut bytes, parts);
+    let (hash, rest) = bytes[MAGIC.len()..].split_at_mut(HASH_LEN);
+    hash.copy_from_slice(&Sha256::digest(rest));
+    bytes.into()
+}
+
+/// None if the bytes are not those that this version has written.
+pub(super) fn decode(bytes: Bytes) -> Option<Vec<Part>> {
+    let (hash, rest) = bytes.strip_prefix(MAGIC)?.split_at_checked(HASH_LEN)?;
+    (Sha256::digest(rest)[..] == *hash).then(|| bundle::decode(rest))?
+}

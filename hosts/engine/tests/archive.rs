@@ -1,0 +1,311 @@
+//! Real replicas on an object store in memory, which is slow, fails, and remembers each state that it was in.
+
+mod guest;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::path::Path;
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dayfly_engine::broker::BoxFuture;
+use dayfly_engine::contract::{Config, Request};
+use dayfly_engine::{
+    Bus, BusConfig, Chance, Confirm, DirectoryVault, Limits, Objects, Replica, ReplicaOptions, Runtime, SystemWorld,
+    Vault, VaultError,
+};
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+const VISITS: &str = "/v1/data/gcounter/visits";
+
+type Content = BTreeMap<String, Bytes>;
+
+#[derive(Default)]
+struct Store(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    content: Content,
+    /// Delays requests, and fails some before or after they take effect.
+    chance: Option<Chance>,
+    /// Objects whose keys begin like this wait to be stored.
+    held: Option<&'static str>,
+    /// How many had to.
+    waited: usize,
+    is_down: bool,
+    /// How many increments were confirmed.
+    confirmed: u64,
+    /// The content after each deletion, and what was confirmed by then.
+    history: Vec<(Content, u64)>,
+}
+
+impl Store {
+    fn of(content: Content) -> Arc<Self> {
+        Arc::new(Self(Mutex::new(State { content, ..State::default() })))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("nobody panicked")
+    }
+
+    async fn request<T>(&self, work: impl FnOnce(&mut State) -> T) -> Result<T, VaultError> {
+        let fate = self.state().chance.as_mut().map(|chance| (chance.next_f64() * 100.0) as u64);
+        if let Some(fate) = fate {
+            sleep(Duration::from_millis(fate % 5)).await;
+        }
+        let done = (fate != Some(0) && !self.state().is_down).then(|| work(&mut self.state()));
+        done.filter(|_| fate != Some(1)).ok_or_else(|| VaultError("the store fails".to_owned()))
+    }
+}
+
+impl fmt::Display for Store {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("memory")
+    }
+}
+
+impl Objects for Store {
+    fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, VaultError>> {
+        Box::pin(self.request(|state| state.content.iter().map(|(key, body)| (key.clone(), body.len())).collect()))
+    }
+
+    fn get(&self, key: String, _: usize) -> BoxFuture<'_, Result<Option<Bytes>, VaultError>> {
+        Box::pin(self.request(move |state| state.content.get(&key).cloned()))
+    }
+
+    fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), VaultError>> {
+        Box::pin(async move {
+            while self.state().held.is_some_and(|held| key.starts_with(held)) {
+                self.state().waited += 1;
+                sleep(Duration::from_millis(10)).await;
+            }
+            self.request(|state| {
+                // Where requests go wrong claims vanish, so that replicas merge at the same time.
+                if state.chance.is_none() || !key.starts_with("claim") {
+                    assert!(state.content.insert(key, body).is_none(), "an object is overwritten");
+                }
+            })
+            .await
+        })
+    }
+
+    fn delete(&self, key: String) -> BoxFuture<'_, Result<(), VaultError>> {
+        Box::pin(self.request(move |state| {
+            if state.content.remove(&key).is_some() {
+                state.history.push((state.content.clone(), state.confirmed));
+            }
+        }))
+    }
+}
+
+/// A replica that has no peers: it shares only the store with others.
+async fn start(store: &Arc<Store>) -> Replica {
+    start_with(store, |_| {}).await
+}
+
+async fn start_with(store: &Arc<Store>, change: impl FnOnce(&mut ReplicaOptions)) -> Replica {
+    static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
+        Runtime::new(&guest::replica_component(), Limits { instances: 64, ..Limits::default() }).expect("it compiles")
+    });
+    let mut options = ReplicaOptions::standing(Config { bootstrap_ms: 0, ..guest::config("c", "a") });
+    options.objects = Some(store.clone());
+    (options.confirm, options.save_every_ms) = (Confirm::Stored, 10);
+    change(&mut options);
+    Replica::start(&RUNTIME, Arc::new(Bus::new(BusConfig::default())), SystemWorld, options).await.expect("it starts")
+}
+
+fn request(method: &str, path: &str, body: String) -> Request {
+    Request { method: method.into(), path: path.into(), query: String::new(), headers: Vec::new(), body: body.into() }
+}
+
+async fn write(replica: &Replica, path: &str, operation: Value) -> u16 {
+    replica.invoke(request("POST", path, operation.to_string())).await.expect("it lives").status
+}
+
+async fn increment(replica: &Replica) -> u16 {
+    write(replica, VISITS, json!({"increment": 1})).await
+}
+
+/// Replaces a long value, which leaves waste in the store.
+async fn overwrite(replica: &Replica) -> u16 {
+    write(replica, "/v1/data/lwwregister/long", json!({"set": "x".repeat(40_000)})).await
+}
+
+/// None: the replica has ended.
+async fn read(replica: &Replica, path: &str) -> Option<Value> {
+    let answer = replica.invoke(request("GET", path, String::new())).await.ok()?;
+    Some(serde_json::from_slice(&answer.body).expect("it is JSON"))
+}
+
+async fn visits(replica: &Replica) -> Option<u64> {
+    Some(read(replica, VISITS).await?["value"].as_u64().unwrap_or(0))
+}
+
+/// What is left if all replicas die now.
+async fn stored_visits(store: &Store) -> Option<u64> {
+    let copy = Store::of(store.state().content.clone());
+    visits(&start(&copy).await).await
+}
+
+async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+    let end = Instant::now() + Duration::from_secs(60);
+    while !holds().await {
+        assert!(Instant::now() < end, "{what}");
+        sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[tokio::test]
+async fn at_every_step_of_saves_and_merges_the_store_has_all_that_was_confirmed() {
+    let store = Arc::new(Store::default());
+    store.state().chance = Some(Chance::new(1));
+    let lives = async |lane| {
+        for life in 0..12 {
+            let before = store.state().confirmed;
+            let replica = start(&store).await;
+            let Some(found) = visits(&replica).await else { continue };
+            assert!(found >= before, "a newcomer found {found} of {before}");
+            overwrite(&replica).await;
+            for _ in 0..life + lane {
+                if increment(&replica).await == 200 {
+                    store.state().confirmed += 1;
+                }
+            }
+            replica.kill();
+        }
+    };
+    join_all((0..4).map(lives)).await;
+    let history = std::mem::take(&mut store.state().history);
+    assert!(history.len() > 50, "only {} objects were deleted", history.len());
+    for (content, confirmed) in history {
+        let found = stored_visits(&Store::of(content)).await;
+        assert!(found >= Some(confirmed), "{found:?} of {confirmed}");
+    }
+}
+
+#[tokio::test]
+async fn many_short_lives_leave_few_objects_and_do_not_rewrite_a_large_one() {
+    let store = Arc::new(Store::default());
+    assert_eq!(overwrite(&start(&store).await).await, 200);
+    let large = store.state().content.keys().next().cloned().expect("it is stored");
+    for _ in 0..60 {
+        let replica = start(&store).await;
+        assert_eq!(increment(&replica).await, 200);
+        replica.leave().await;
+        let keys = Vec::from_iter(store.state().content.keys().cloned());
+        assert!(keys.len() <= 18 && keys.contains(&large), "{keys:?}");
+    }
+    assert_eq!(stored_visits(&store).await, Some(60));
+}
+
+#[tokio::test]
+async fn a_write_that_changes_nothing_is_confirmed_only_once_what_it_relies_on_is_stored() {
+    let store = Arc::new(Store::default());
+    let replica = start_with(&store, |options| options.save_every_ms = 0).await;
+    assert_eq!(visits(&replica).await, Some(0));
+    let mut once = request("POST", VISITS, json!({"increment": 1}).to_string());
+    once.headers.push(("idempotency-key".into(), "0123456789abcdef".into()));
+    for (is_down, status) in [(true, 503), (true, 503), (false, 200)] {
+        store.state().is_down = is_down;
+        assert_eq!(replica.invoke(once.clone()).await.expect("it lives").status, status);
+    }
+    assert_eq!(stored_visits(&store).await, Some(1));
+}
+
+#[tokio::test]
+async fn a_replica_that_is_frozen_in_a_merge_for_longer_than_the_retention_loses_nothing() {
+    let store = Arc::new(Store::default());
+    for _ in 0..3 {
+        let replica = start_with(&store, |options| options.save_every_ms = 0).await;
+        assert_eq!((increment(&replica).await, overwrite(&replica).await), (200, 200));
+    }
+    store.state().held = Some("claim");
+    let replica = start_with(&store, |options| options.config.retention_ms = 2_000).await;
+    until("it begins to merge", async || store.state().waited > 0).await;
+    assert!(replica.suspend().await, "the freeze does not wait for ever");
+    store.state().held = None;
+    sleep(Duration::from_millis(2_100)).await;
+    assert_eq!(increment(&replica).await, 200);
+    let status = read(&replica, "/v1/status").await.expect("it lives");
+    assert!(status["incarnation"].as_u64() > Some(replica.incarnation()), "it started anew");
+    replica.leave().await;
+    assert_eq!(stored_visits(&store).await, Some(4));
+}
+
+#[tokio::test]
+async fn what_cannot_be_read_stays_and_does_not_pass_for_an_empty_database() {
+    let store = Arc::new(Store::default());
+    assert_eq!(increment(&start(&store).await).await, 200);
+    let (key, sound) = store.state().content.pop_first().expect("it is stored");
+    let others = Content::from([(key.clone(), sound.slice(..sound.len() - 1)), ("notes".to_owned(), sound.clone())]);
+    let ended = start(&Store::of(others.clone())).await.ended().await.to_string();
+    assert!(ended.contains(&format!("{key} is broken")), "{ended}");
+
+    assert_eq!(overwrite(&start(&store).await).await, 200);
+    store.state().content.extend(others);
+    let replica = start(&store).await;
+    assert_eq!(overwrite(&replica).await, 200);
+    assert!(replica.report().unread[0].0.contains(&key));
+    replica.leave().await;
+    assert_eq!(store.state().content.len(), 3, "the rest is merged");
+    assert!(store.state().content.insert(key, sound).is_some());
+    assert_eq!(stored_visits(&store).await, Some(1));
+}
+
+#[tokio::test]
+async fn a_store_that_was_emptied_is_filled_again() {
+    let store = Arc::new(Store::default());
+    let first = start(&store).await;
+    assert_eq!((increment(&first).await, overwrite(&first).await), (200, 200));
+    first.leave().await;
+    let replica = start(&store).await;
+    assert_eq!(visits(&replica).await, Some(1));
+    store.state().content.clear();
+    assert_eq!(increment(&replica).await, 200);
+    until("all is stored", async || stored_visits(&store).await == Some(2)).await;
+}
+
+/// Has six replicas count and die, and waits until their successor has folded them and their parts are gone.
+async fn fold(store: &Arc<Store>, vault: Option<DirectoryVault>, keys: impl Fn() -> Vec<String>) {
+    let hurried = |options: &mut ReplicaOptions| {
+        (options.config.retention_ms, options.config.skew_ms) = (4_000, 100);
+        if let Some(vault) = vault.clone() {
+            options.objects = None;
+            options.vault = Some(Arc::new(vault));
+        }
+    };
+    for _ in 0..6 {
+        assert_eq!(increment(&start_with(store, hurried).await).await, 200);
+    }
+    let dead = keys();
+    assert_eq!(dead.len(), 6);
+    let successor = start_with(store, hurried).await;
+    // The sum may stay with one of them.
+    until("their parts are gone", async || {
+        assert_eq!(visits(&successor).await, Some(6));
+        let left = keys();
+        dead.iter().filter(|key| left.contains(key)).count() <= 1
+    })
+    .await;
+    successor.kill();
+    assert_eq!(visits(&start_with(store, hurried).await).await, Some(6));
+}
+
+#[tokio::test]
+async fn parts_of_folded_writers_leave_the_object_store_and_the_folder() {
+    let store = Arc::new(Store::default());
+    let in_store = || {
+        let header = "dayfly-object-1\n".len() + 32;
+        let bundles = store.state().content.clone().into_values();
+        let parts = bundles.filter_map(|body| dayfly_shelf::bundle::decode(body.get(header..)?)).flatten();
+        parts.map(|part| part.key).collect()
+    };
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("folded");
+    // An earlier run may have left it.
+    let _ = std::fs::remove_dir_all(&folder);
+    let vault = DirectoryVault::open(&folder).expect("it can be made");
+    tokio::join!(fold(&store, None, in_store), fold(&store, Some(vault.clone()), || vault.keys()));
+}

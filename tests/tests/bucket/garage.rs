@@ -1,0 +1,104 @@
+//! An S3-compatible server on loopback, with one bucket and made-up keys.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+
+use anyhow::{Context, Result, ensure};
+use dayfly_tests::patience::await_that;
+use dayfly_tests::port::free_port;
+use serde_json::Value;
+
+const VARIABLE: &str = "DAYFLY_TEST_GARAGE";
+const KEY: &str = "GK0123456789abcdef01234567";
+pub const SECRET: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
+const REGION: &str = "eu-north-1";
+
+/// Dropping it ends the server and removes its data.
+pub struct Garage {
+    server: Child,
+    folder: PathBuf,
+    endpoint: String,
+}
+
+impl Garage {
+    /// Starts one with the bucket `state`.
+    pub fn start() -> Result<Self> {
+        let (port, rpc_port) = (free_port()?, free_port()?);
+        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("garage-{}-{port}", std::process::id()));
+        fs::create_dir_all(&folder)?;
+        let config = format!(
+            "metadata_dir = 'meta'\ndata_dir = 'data'\ndb_engine = 'sqlite'\nreplication_factor = 1\nrpc_secret = '{SECRET}'\n\
+             rpc_bind_addr = '127.0.0.1:{rpc_port}'\nrpc_public_addr = '127.0.0.1:{rpc_port}'\n\
+             [s3_api]\ns3_region = '{REGION}'\napi_bind_addr = '127.0.0.1:{port}'\n"
+        );
+        fs::write(folder.join("garage.toml"), config)?;
+        let server = command(&folder, "server")?.stderr(File::create(folder.join("log"))?).spawn()?;
+        let garage = Self { server, folder, endpoint: format!("http://127.0.0.1:{port}") };
+        await_that("Garage answers", || Ok(garage.control("status").is_ok()))?;
+        let node = garage.control("node id --quiet")?;
+        garage.control(&format!("layout assign --zone here --capacity 1G {}", &node[..16]))?;
+        garage.control("layout apply --version 1")?;
+        garage.control(&format!("key import --yes {KEY} {SECRET}"))?;
+        garage.control("bucket create state")?;
+        garage.permit("allow --read --write")?;
+        Ok(garage)
+    }
+
+    /// The environment of its clients.
+    pub fn variables(&self) -> [(&str, &str); 5] {
+        [
+            ("AWS_ENDPOINT_URL_S3", &self.endpoint),
+            ("AWS_REGION", REGION),
+            ("AWS_ACCESS_KEY_ID", KEY),
+            ("AWS_SECRET_ACCESS_KEY", SECRET),
+            ("AWS_SESSION_TOKEN", ""),
+        ]
+    }
+
+    /// A file of shared credentials that has its keys as the profile `dayfly`.
+    pub fn profile(&self) -> Result<PathBuf> {
+        let file = self.folder.join("credentials");
+        fs::write(&file, format!("[dayfly]\naws_access_key_id = {KEY}\naws_secret_access_key = {SECRET}\n"))?;
+        Ok(file)
+    }
+
+    /// Changes what the key may do, as by `deny --read`.
+    pub fn permit(&self, change: &str) -> Result<()> {
+        self.control(&format!("bucket {change} state --key {KEY}")).map(drop)
+    }
+
+    /// How many bytes the bucket holds.
+    pub fn bytes(&self) -> Result<u64> {
+        let info: Value = serde_json::from_str(&self.control(r#"json-api GetBucketInfo {"globalAlias":"state"}"#)?)?;
+        info["bytes"].as_u64().with_context(|| format!("no size in {info}"))
+    }
+
+    /// Sends it `-STOP`, `-CONT` or `-KILL`.
+    pub fn signal(&self, signal: &str) -> Result<()> {
+        ensure!(Command::new("kill").args([signal, &self.server.id().to_string()]).status()?.success(), "it is gone");
+        Ok(())
+    }
+
+    fn control(&self, words: &str) -> Result<String> {
+        let output = command(&self.folder, words)?.output()?;
+        ensure!(output.status.success(), "garage {words}: {output:?}");
+        Ok(String::from_utf8(output.stdout)?)
+    }
+}
+
+fn command(folder: &Path, words: &str) -> Result<Command> {
+    let missing = || format!("{VARIABLE} must name a program: run `cargo xtask test-bucket`");
+    let mut command = Command::new(std::env::var_os(VARIABLE).with_context(missing)?);
+    command.env_clear().current_dir(folder).args(["--config", "garage.toml"]).args(words.split(' '));
+    Ok(command)
+}
+
+impl Drop for Garage {
+    fn drop(&mut self) {
+        // A test may have killed it.
+        let _ = self.server.kill();
+        let _ = self.server.wait();
+        let _ = fs::remove_dir_all(&self.folder);
+    }
+}

@@ -1,0 +1,219 @@
+//! What docs/object-store.md promises, on the real programs, a real RabbitMQ and a real S3-compatible server.
+
+mod garage;
+
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use dayfly_conformance::http::Answer;
+use dayfly_tests::client::Client;
+use dayfly_tests::function::Function;
+use dayfly_tests::node::{Node, fresh_cluster};
+use dayfly_tests::patience::await_that;
+use dayfly_tests::process::{Process, program_file};
+use serde_json::{Value, json};
+
+use self::garage::Garage;
+
+const DATA: &str = "s3://state/some/prefix";
+const VISITS: &str = "/v1/data/gcounter/visits";
+/// Nothing is stored but for the sake of an answer.
+const ONLY_CONFIRMED: [&str; 4] = ["--confirm", "stored", "--save-seconds", "0"];
+
+#[test]
+fn nodes_that_are_killed_together_lose_no_write_confirmed_as_stored() -> Result<()> {
+    let garage = &Garage::start()?;
+    let cluster = fresh_cluster("bucket");
+    let start = |name| Node::start_apart(program(garage)?, &cluster, name, &ONLY_CONFIRMED);
+    let nodes = [start("a")?, start("b")?, start("c")?];
+    nodes.iter().try_for_each(Node::await_ready)?;
+    thread::scope(|scope| {
+        let clients: Vec<_> = nodes.iter().cycle().take(6).map(|node| scope.spawn(|| count(node.url(), 40))).collect();
+        clients.into_iter().try_for_each(|client| client.join().expect("it does not panic"))
+    })?;
+    drop(nodes);
+    // Without the broker, so that it can only come from the bucket.
+    expect_visits(&up(garage, &["--cluster", &cluster])?, 240)
+}
+
+#[test]
+fn a_local_cluster_that_is_killed_loses_no_write_confirmed_as_stored() -> Result<()> {
+    let garage = &Garage::start()?;
+    for run in 1..=3 {
+        let cluster = up(garage, &[&ONLY_CONFIRMED[..], &["--ephemeral", "--mean-life", "0"]].concat())?;
+        (1..=3).try_for_each(|replica| count(&format!("{}/replicas/local-{replica}", cluster.url()), run))?;
+    }
+    expect_visits(&up(garage, &[])?, 18)?;
+    let other = up(garage, &["--cluster", "other"])?;
+    expect(&Client::new(other.url())?.get(VISITS)?, 404, "")
+}
+
+#[test]
+fn functions_that_are_killed_lose_no_write_confirmed_as_stored() -> Result<()> {
+    let garage = &Garage::start()?;
+    let cluster = fresh_cluster("bucket");
+    // It lingers, so the kill comes before the save of a freeze.
+    let settings = [("DAYFLY_CONFIRM", "stored"), ("DAYFLY_LINGER", "30"), ("DAYFLY_FILL_SECONDS", "0")];
+    for visits in 1..=3 {
+        let function = function(garage, &cluster, &settings)?;
+        let answer = function.post(VISITS, &json!({"increment": 1}))?;
+        function.kill()?;
+        expect(&answer, 200, &format!("\"value\":{visits}"))?;
+    }
+    expect_visits(&up(garage, &["--cluster", &cluster])?, 3)
+}
+
+#[test]
+fn a_function_stores_before_it_is_frozen_and_does_not_start_without_its_bucket() -> Result<()> {
+    let garage = &Garage::start()?;
+    let cluster = fresh_cluster("bucket");
+    let first = function(garage, &cluster, &[])?;
+    expect(&first.post(VISITS, &json!({"increment": 7}))?, 200, "")?;
+    first.await_frozen()?;
+    first.kill()?;
+    garage.permit("deny --read")?;
+    let second = function(garage, &cluster, &[])?;
+    expect(&second.get(VISITS)?, 503, "cannot be listed: AccessDenied")?;
+    garage.permit("allow --read")?;
+    expect(&second.get(VISITS)?, 200, "\"value\":7")
+}
+
+#[test]
+fn a_store_that_hangs_holds_up_nobody_and_catches_up() -> Result<()> {
+    let garage = &Garage::start()?;
+    let cluster = up(garage, &["--confirm", "stored", "--replicas", "1", "--save-seconds", "1"])?;
+    let mut client = Client::new(cluster.url())?;
+    count(cluster.url(), 1)?;
+    garage.signal("-STOP")?;
+    let began = Instant::now();
+    thread::scope(|scope| {
+        let newcomer = scope.spawn(|| refuses(&mut program(garage)?, 1, "does not answer in time"));
+        let writer = scope.spawn(|| expect(&increment(cluster.url())?, 503, "the write is not stored"));
+        await_that("the write is applied", || Ok(expect_visits(&cluster, 2).is_ok()))?;
+        ensure!(!writer.is_finished(), "the read waited for the store");
+        [newcomer, writer].into_iter().try_for_each(|it| it.join().expect("it does not panic"))
+    })?;
+    ensure!(began.elapsed() < Duration::from_secs(30), "they waited for {:?}", began.elapsed());
+    await_that("it is not ready", || Ok(expect(&client.get("/readyz")?, 503, "not_stored").is_ok()))?;
+    garage.signal("-CONT")?;
+    await_that("it stores again", || Ok(client.get("/readyz")?.status == 200))?;
+    drop(cluster);
+    expect_visits(&up(garage, &[])?, 2)
+}
+
+#[test]
+fn the_bucket_stays_near_one_state_while_clusters_come_and_go() -> Result<()> {
+    let garage = &Garage::start()?;
+    const VALUE_BYTES: u64 = 50_000;
+    const KEYS: u64 = 4;
+    for run in 0..6 {
+        let cluster = up(garage, &["--save-seconds", "0.1"])?;
+        let value = json!({"set": run.to_string().repeat(VALUE_BYTES as usize)}).to_string();
+        for key in 0..KEYS {
+            let path = format!("/v1/data/lwwregister/{key}");
+            expect(&Client::new(cluster.url())?.send("POST", &path, &[], value.as_bytes())?, 200, "")?;
+        }
+        count(cluster.url(), 1)?;
+        cluster.end()?;
+    }
+    let cluster = up(garage, &["--save-seconds", "0.1"])?;
+    let state = KEYS * VALUE_BYTES;
+    await_that("the bucket is merged", || Ok((state..2 * state).contains(&garage.bytes()?)))?;
+    drop(cluster);
+    expect_visits(&up(garage, &[])?, 6)
+}
+
+#[test]
+fn what_is_in_the_bucket_is_sealed_again_with_a_new_key() -> Result<()> {
+    let garage = &Garage::start()?;
+    let key = || {
+        anyhow::Ok(
+            String::from_utf8(Command::new(program_file()?).args(["token", "key"]).output()?.stdout)?.trim().to_owned(),
+        )
+    };
+    let (old, new) = (key()?, key()?);
+    let cluster = up(garage, &["--cluster-keys", &old])?;
+    count(cluster.url(), 2)?;
+    cluster.end()?;
+    refuses(program(garage)?.env("DAYFLY_CLUSTER_KEYS", &new), 1, "key")?;
+    up(garage, &["--cluster-keys", &format!("{new},{old}")])?.end()?;
+    expect_visits(&up(garage, &["--cluster-keys", &new])?, 2)
+}
+
+#[test]
+fn a_bucket_that_cannot_be_used_is_named_with_the_reason() -> Result<()> {
+    let garage = &Garage::start()?;
+    let profile = garage.profile()?;
+    for (variable, value, code, reason) in [
+        ("DAYFLY_DATA", "s3://missing/x", 1, "s3://missing/x/local cannot be listed: NoSuchBucket"),
+        ("DAYFLY_DATA", "s4://state", 2, "s3://BUCKET/PREFIX"),
+        ("DAYFLY_DATA", "s3:///x", 2, "s3://BUCKET/PREFIX"),
+        ("AWS_SECRET_ACCESS_KEY", "wrong", 1, "check the keys"),
+        ("AWS_SESSION_TOKEN", "two\nlines", 1, "line break"),
+        ("AWS_REGION", "elsewhere", 1, "AWS_REGION must be the bucket's"),
+        ("AWS_ENDPOINT_URL_S3", "127.0.0.1", 2, "AWS_ENDPOINT_URL_S3 must be http"),
+    ] {
+        refuses(program(garage)?.env(variable, value), code, reason)?;
+    }
+    refuses(program(garage)?.env_remove("DAYFLY_DATA").env("DAYFLY_CONFIRM", "stored"), 2, "only with --data")?;
+    garage.permit("deny --write")?;
+    // It lists before it writes, so the keys of the profile were taken.
+    let mut by_profile = program(garage)?;
+    by_profile.env_remove("AWS_ACCESS_KEY_ID").env("AWS_SHARED_CREDENTIALS_FILE", profile).env("AWS_PROFILE", "dayfly");
+    refuses(&mut by_profile, 1, "cannot be written: AccessDenied")?;
+    garage.signal("-KILL")?;
+    refuses(&mut program(garage)?, 1, "127.0.0.1 cannot be reached")
+}
+
+fn program(garage: &Garage) -> Result<Command> {
+    let mut command = Command::new(program_file()?);
+    command.envs(garage.variables()).env("DAYFLY_DATA", DATA);
+    Ok(command)
+}
+
+/// A local cluster. Dropping it is a SIGKILL.
+fn up(garage: &Garage, arguments: &[&str]) -> Result<Process> {
+    Process::listening_apart(program(garage)?, &[&["up", "--json", "--listen", "127.0.0.1:0"], arguments].concat())
+}
+
+fn function(garage: &Garage, cluster: &str, settings: &[(&str, &str)]) -> Result<Function> {
+    Function::start(cluster, &[&garage.variables()[..], &[("DAYFLY_DATA", DATA)], settings].concat())
+}
+
+/// `dayfly up` ends by itself, with this exit code and reason.
+fn refuses(program: &mut Command, code: i32, reason: &str) -> Result<()> {
+    let mut child = program.args(["up", "--listen", "127.0.0.1:0"]).stderr(Stdio::piped()).spawn()?;
+    let ended = await_that(reason, || Ok(child.try_wait()?.is_some()));
+    child.kill()?;
+    let output = child.wait_with_output()?;
+    let said = String::from_utf8(output.stderr)?;
+    ensure!(
+        output.status.code() == Some(code) && said.contains(reason),
+        "{}, and no {reason:?} in: {said}",
+        output.status
+    );
+    ensure!(!said.contains(garage::SECRET), "{said}");
+    ended
+}
+
+fn increment(url: &str) -> Result<Answer> {
+    Client::new(url)?.send("POST", VISITS, &[], br#"{"increment":1}"#)
+}
+
+fn count(url: &str, times: u64) -> Result<()> {
+    (0..times).try_for_each(|_| expect(&increment(url)?, 200, ""))
+}
+
+fn expect_visits(cluster: &Process, visits: u64) -> Result<()> {
+    let read: Value = serde_json::from_slice(&Client::new(cluster.url())?.get(VISITS)?.body)?;
+    ensure!(read["value"] == visits, "{read}, not {visits}");
+    Ok(())
+}
+
+fn expect(answer: &Answer, status: u16, text: &str) -> Result<()> {
+    let body = String::from_utf8_lossy(&answer.body);
+    ensure!(answer.status == status && body.contains(text), "{} {body}, not {status} {text}", answer.status);
+    Ok(())
+}

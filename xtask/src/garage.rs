@@ -1,0 +1,65 @@
+//! Garage, the S3-compatible server that the tests of object stores run.
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+
+use crate::command;
+use crate::component::Component;
+use crate::program;
+use crate::rabbitmq::RabbitMq;
+use crate::workspace::Workspace;
+
+/// Tells tests the program. Each starts a server of its own, since some stop theirs.
+const VARIABLE: &str = "DAYFLY_TEST_GARAGE";
+/// The test program that needs it.
+pub const TESTS: &str = "bucket";
+/// Of conda-forge, 11 MB. Debian 12 has none.
+const PACKAGE: &str = "garage=2.2.0";
+const DOWNLOAD_LIMIT: Duration = Duration::from_secs(300);
+
+/// Tells a command's tests where it is. Whether it could be had.
+pub fn announce_to(workspace: &Workspace, command: &mut Command) -> Result<bool> {
+    Ok(find_or_install(workspace)?.map(|program| command.env(VARIABLE, program)).is_some())
+}
+
+fn find_or_install(workspace: &Workspace) -> Result<Option<PathBuf>> {
+    let program = workspace.target.join("tools/garage/bin/garage");
+    if !program.exists() {
+        if !command::is_installed("micromamba") {
+            return Ok(command::find("garage"));
+        }
+        eprintln!("xtask: installing {PACKAGE} from conda-forge");
+        let mut create = Command::new("micromamba");
+        create.args([
+            "create",
+            "--quiet",
+            "--yes",
+            "--override-channels",
+            "--channel",
+            "conda-forge",
+            PACKAGE,
+            "--prefix",
+        ]);
+        command::run_within(create.arg(workspace.cleared("tools/garage")?), DOWNLOAD_LIMIT)
+            .with_context(|| format!("{PACKAGE} cannot be had from conda-forge"))?;
+    }
+    Ok(Some(program))
+}
+
+/// Runs the tests against it, and no others.
+pub fn test(workspace: &Workspace, component: &Component, filter: Option<&str>) -> Result<()> {
+    let garage = find_or_install(workspace)?.context("these tests need micromamba or garage on the PATH")?;
+    command::run(program::cargo_build(workspace, component, "release").args([
+        "--bin",
+        "dayfly",
+        "--bin",
+        "bootstrap",
+    ]))?;
+    let rabbitmq = RabbitMq::start_for_tests(workspace, 0)?;
+    let mut test = program::cargo_on_hosts(workspace, component, "test");
+    rabbitmq.announce_to(&mut test);
+    command::run(test.args(["--release", "--test", TESTS]).args(filter).env(VARIABLE, garage))
+}
