@@ -23,6 +23,16 @@ pub struct Status {
     pub combining: Combining,
     /// What it knows of the log.
     pub log: Log,
+    /// Earlier versions do not tell it.
+    #[serde(default)]
+    pub folding: Folding,
+}
+
+/// What a replica knows of folding.
+#[derive(Clone, Debug, Default, Deserialize)]
+pub struct Folding {
+    /// How many of its entries are of folding and of tokens.
+    pub entries: u64,
 }
 
 /// What a replica did as combiner.

@@ -4,7 +4,7 @@ use dayfly_core::cell::{Cell, DataType};
 use dayfly_core::chunk::{Chunk, ChunkEntries, ChunkEntry, ChunkPart};
 use dayfly_core::clock::Stamp;
 use dayfly_core::digest::mix;
-use dayfly_core::dot::{Era, WriterId};
+use dayfly_core::dot::WriterId;
 use dayfly_core::intervals::Intervals;
 use dayfly_core::store::{Store, Write};
 use dayfly_core::time::Timestamp;

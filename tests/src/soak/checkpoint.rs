@@ -243,8 +243,8 @@ pub fn clear(fleet: &Fleet, chance: &mut Chance, second: u64) -> Result<Vec<Find
     let (natives, _) = fleet.sizes();
     for slot in 0..natives {
         let status = fleet.native(slot).node.as_ref().context("a node that is not there")?.status()?;
-        if status.entries > 0 {
-            let told = format!("{} entries are live though no key is there", status.entries);
+        if status.entries > status.folding.entries {
+            let told = format!("{} entries are live though no key is there", status.entries - status.folding.entries);
             let at = String::new();
             findings.push(Finding { kind: Kind::Resurrected, about: status.name, told, at, second });
         }

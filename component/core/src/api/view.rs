@@ -90,6 +90,7 @@ pub struct FoldingView<'a> {
     pub until: u64,
     pub waits_for: Option<&'static str>,
     pub member: Option<&'a str>,
+    pub entries: u64,
     pub offline: u64,
     pub rescued: u64,
     pub inherited: u64,

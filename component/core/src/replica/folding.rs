@@ -208,6 +208,7 @@ impl Replica {
             until: if progress.until == 0 { 0 } else { time_of_rank(progress.until).0 },
             waits_for: reason.or_else(|| self.round(now).recent_break().map(|_| "stored_state")),
             member: holder.map(|(_, name)| name),
+            entries: self.store.bookkeeping_count() as u64,
             offline: self.store.writer_ids().filter(|it| it.is_offline() && it.rank() >= progress.until).count() as u64,
             rescued: self.counts.rescued,
             inherited: self.counts.inherited,

@@ -6,7 +6,7 @@
 
 use super::Replica;
 use crate::api::{TOKEN_MAX_WRITERS, Token};
-use crate::fold::WRITER_MAX_MS;
+use crate::fold::{Pace, WRITER_MAX_MS};
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::store::Write;
@@ -61,7 +61,9 @@ impl Replica {
     }
 
     pub(super) fn add_dependencies(&mut self, writer: WriterId, dots: &[Dot], turn: &mut Turn<'_>) {
-        let (cell, at) = (dependency::cell(), turn.now.plus_ms(self.pace().wait_ms + self.pace().age_ms));
+        // Many end at the same time, so that roots do not keep changing while nobody writes.
+        let Pace { wait_ms, age_ms, .. } = self.pace();
+        let (cell, at) = (dependency::cell(), Timestamp(turn.now.plus_ms(wait_ms).0.next_multiple_of(age_ms)));
         let ends = Expiry { stamp: Stamp::at(turn.now), at, is_lifted: false };
         let add = |write: &mut Write<'_>| {
             for dot in dots {

@@ -52,6 +52,7 @@ pub struct Store {
     pub(super) baseline_count: usize,
     pub(super) repeats: Repeats,
     pub(super) repeated_keys: BTreeSet<String>,
+    pub(super) fold_count: usize,
     pub(super) sums: Sums,
     pub(super) retired: Retired,
     /// The slots of the dependencies of tokens that were not yet found to be met.
@@ -138,6 +139,11 @@ impl Store {
     /// How many live entries.
     pub fn entry_count(&self) -> usize {
         self.table.len() + self.held_count
+    }
+
+    /// How many of them are of folding, or dependencies of tokens.
+    pub fn bookkeeping_count(&self) -> usize {
+        self.fold_count + self.find(&dependency::cell()).map_or(0, |found| self.entry_count_of(found))
     }
 
     /// How many keys.
@@ -384,6 +390,7 @@ impl Store {
         }
         let end = (leaf == DataType::Expiry).then(|| removal(&payload));
         let slot = self.table.insert(Entry { payload, writer, cell, seq });
+        self.fold_count += usize::from(leaf == DataType::Fold);
         self.baseline_count += usize::from(leaf == DataType::Baseline);
         if dependency::is_cell(&self.cells[cell as usize].cell) {
             self.unmet.insert(slot);
@@ -432,6 +439,7 @@ impl Store {
         } else if leaf == DataType::Repeat {
             self.repeats.remove(&self.cells[cell as usize].cell, &entry.payload);
         }
+        self.fold_count -= usize::from(leaf == DataType::Fold);
         self.baseline_count -= usize::from(leaf == DataType::Baseline);
         let entry = self.table.remove(slot);
         if leaf == DataType::Fold {
