@@ -1,8 +1,6 @@
 //! Opens what was stored, each in every way in which a user would.
 
-use std::collections::BTreeSet;
 use std::env;
-use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -55,41 +53,41 @@ pub fn folder_by_up(fixture: &Fixture) -> Result<()> {
     program.end().map(|_| ())
 }
 
-/// Its writers are folded, their files go, and the values stay.
+/// The total of its writer in a counter is summed up with a later one, and all values stay.
 pub fn folded(fixture: &Fixture) -> Result<()> {
     let data = Copied::of(&fixture.path("data"))?;
-    let before = parts_in(&data.0)?;
-    let arguments = ["--data", data.path()?, "--replicas", "1", "--retention", "4"];
-    let program = Program::up(&arguments)?;
-    // Old state waits twelve retentions for later state to come back, and two more to be folded.
-    let until = Instant::now() + 4 * PATIENCE;
-    let status = || Client::new(program.url())?.get("/v1/status")?.json();
-    while status()?["folding"]["folded"].as_u64().unwrap_or(0) == 0 {
-        ensure!(Instant::now() < until, "nothing is folded: {}", status()?);
+    let start = || -> Result<Program> {
+        let program = Program::up(&["--data", data.path()?, "--replicas", "1", "--retention", "4"])?;
+        await_agreement(&[program.url().to_owned()]).map(|()| program)
+    };
+    let program = start()?;
+    for body in [r#"{"increment":1}"#, r#"{"decrement":1}"#] {
+        let answer = Client::new(program.url())?.send("POST", "/v1/data/pncounter/stock", &[], body.as_bytes())?;
+        ensure!(answer.status == 200, "{answer:?}");
+    }
+    let entries = |program: &Program| status(program.url()).map(|status| status.entries - status.folding.entries);
+    // Old state waits twelve retentions for later state to come back.
+    let (before, until) = (entries(&program)?, Instant::now() + 4 * PATIENCE);
+    while entries(&program)? >= before {
+        ensure!(Instant::now() < until, "nothing is folded: {:?}", status(program.url())?);
         std::thread::sleep(10 * POLL);
     }
     fixture.compare(program.url())?;
     program.end()?;
-    ensure!(!before.is_subset(&parts_in(&data.0)?), "all files of before are still there");
-    let program = Program::up(&arguments)?;
-    await_agreement(&[program.url().to_owned()])?;
+    let program = start()?;
+    ensure!(entries(&program)? < before, "the fold was not stored");
     fixture.compare(program.url())?;
     program.end().map(|_| ())
 }
 
-/// The names of the parts in the folders of all replicas.
-fn parts_in(data: &Path) -> Result<BTreeSet<OsString>> {
-    let files = fs::read_dir(data)?.flatten().filter_map(|folder| fs::read_dir(folder.path()).ok()).flatten().flatten();
-    Ok(files.map(|file| file.file_name()).filter(|name| name.as_encoded_bytes().ends_with(b".part")).collect())
+fn status(url: &str) -> Result<Status> {
+    Ok(serde_json::from_value(Client::new(url)?.get("/v1/status")?.json()?)?)
 }
 
 fn await_agreement(urls: &[String]) -> Result<()> {
     let until = Instant::now() + PATIENCE;
     loop {
-        let status = |url: &String| -> Result<Status> {
-            Ok(serde_json::from_value(Client::new(url)?.get("/v1/status")?.json()?)?)
-        };
-        let statuses: Vec<Status> = urls.iter().map(status).collect::<Result<_>>()?;
+        let statuses: Vec<Status> = urls.iter().map(|url| status(url)).collect::<Result<_>>()?;
         if statuses.iter().all(|status| status.is_done() && status.root == statuses[0].root) {
             return Ok(());
         }
