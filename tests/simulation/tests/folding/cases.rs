@@ -64,15 +64,19 @@ fn the_dead_are_summed_and_forgotten_and_then_the_cluster_rests() {
 
 #[test]
 fn two_replicas_that_fold_at_once_count_once() {
-    let (mut world, a, b) = pair();
-    world.let_pass(|_| false);
-    world.until("both have summed", |world| world.sums(a) > 0 && world.sums(b) > 0);
-    world.cluster.filter = None;
-    world.assert_count(7);
-    assert!(world.sums(a) > 1);
-    world.count_and_die([8]);
-    world.pass(FOLDED_MS);
-    world.assert_count(15);
+    // At first their sums differ; later they are equal.
+    for apart_ms in [0, RETENTION_MS / 2] {
+        let (mut world, a, b) = pair();
+        world.let_pass(|_| false);
+        world.until("both have summed", |world| world.sums(a) > 0 && world.sums(b) > 0);
+        world.pass(apart_ms);
+        world.cluster.filter = None;
+        world.assert_count(7);
+        assert!(world.sums(a) > 1);
+        world.count_and_die([8]);
+        world.pass(FOLDED_MS);
+        world.assert_count(15);
+    }
 }
 
 #[test]
