@@ -79,17 +79,15 @@ fn real_replicas_are_kept_though_each_dies_within_seconds() {
     // die before a newcomer is filled.
     let up = Up::start(&["--replicas", "6", "--ephemeral", "--awake", "1", "--idle", "20", "--mean-life", "20"]);
     up.json("POST", "/v1/data/pncounter/visits", r#"{"increment":7}"#);
-    let members = up.json("GET", "/v1/members", "");
-    let members = members["members"].as_array().expect("a list").iter();
-    let founders: Vec<String> =
-        members.map(|m| format!("replica=\"{}\"", m["name"].as_str().expect("a name"))).collect();
-    assert_eq!(founders.len(), 6, "{founders:?}");
+    // Not from `/v1/members`: the replica that answers may not have heard of all yet.
+    let founders: Vec<String> = (1..=6).map(|nth| format!("replica=\"local-{nth}\"")).collect();
     // To ask a replica would wake it; the metrics name those that live.
     let a_founder_lives = || {
         let page = up.ask("GET", "/metrics", "").1;
         assert!(page.contains("replica=\""), "{page}");
         founders.iter().any(|founder| page.contains(founder))
     };
+    assert!(a_founder_lives());
     let target = format!("http://{}=3", up.address);
     let mut keeping = Keeping::start(&[&target, "--seconds", "5"], &[]);
     keeping.hear("three are awake", |event| event["targets"][0]["awake"].as_u64() >= Some(3));
