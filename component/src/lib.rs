@@ -17,13 +17,15 @@ use std::cell::{Cell, RefCell};
 
 use bindings::exports::dayfly::replica::types::Effects;
 use bindings::exports::dayfly::replica::{
-    access, api, bursts, changes, checkpoint, folding, inbox, lifecycle, moving, outbox, overlay,
+    access, api, bursts, calls, changes, checkpoint, folding, inbox, leases, lifecycle, moving, outbox, overlay,
 };
 use dayfly_core::api::{Gate, Pass};
 use dayfly_core::effect::Receipt;
 use dayfly_core::keys::{ClusterKeys, TokenKeys};
 use dayfly_core::replica::{KeyState, Replica};
 use dayfly_core::time::{Timestamp, Turn};
+use dayfly_core::triggers::call::{Call, Reply};
+use dayfly_core::triggers::url::Hosts;
 use wasi::clocks::wall_clock;
 use wasi::random::random::get_random_u64;
 
@@ -35,7 +37,8 @@ thread_local! {
     static GATE: RefCell<Option<Gate>> = const { RefCell::new(None) };
     /// Whether the replica is to keep the cluster from folding.
     static HOLDS_FOLDING: Cell<bool> = const { Cell::new(false) };
-    /// Kept until the replica starts.
+    /// These two are kept until the replica starts.
+    static TRIGGER_HOSTS: RefCell<Option<Hosts>> = const { RefCell::new(None) };
     static CLUSTER_KEYS: RefCell<Option<ClusterKeys>> = const { RefCell::new(None) };
 }
 
@@ -185,6 +188,32 @@ impl folding::Guest for Component {
     }
 }
 
+impl leases::Guest for Component {
+    fn reconnected() {
+        with_replica(|replica, _| replica.reconnected());
+    }
+}
+
+impl calls::Guest for Component {
+    fn allow(hosts: String) -> Result<(), String> {
+        if REPLICA.with_borrow(Option::is_some) {
+            return Err("trigger-hosts must be set before the replica starts".to_owned());
+        }
+        Hosts::parse(&hosts).map(|hosts| TRIGGER_HOSTS.set(Some(hosts)))
+    }
+
+    fn take() -> Vec<calls::Call> {
+        let calls = REPLICA.with_borrow_mut(|replica| replica.as_mut().map(Replica::take_calls)).unwrap_or_default();
+        let convert = |Call { id, url, headers, body, aws_region }| calls::Call { id, url, headers, body, aws_region };
+        calls.into_iter().map(convert).collect()
+    }
+
+    fn settle(id: u64, outcome: Result<calls::Reply, String>) -> Effects {
+        let outcome = outcome.map(|calls::Reply { status, location }| Reply { status, location });
+        with_replica(|replica, turn| replica.settle_call(id, outcome, turn)).into()
+    }
+}
+
 impl overlay::Guest for Component {
     fn set_neighbours(neighbours: Vec<String>, interval_ms: u32) -> Result<Effects, String> {
         let set = with_replica(|replica, turn| replica.set_neighbours(&neighbours, interval_ms, turn));
@@ -206,6 +235,7 @@ fn begin(
         }
         let (mut replica, effects) = with_turn(make)?;
         replica.set_cluster_keys(CLUSTER_KEYS.take().unwrap_or_default());
+        replica.allow_calls(TRIGGER_HOSTS.take().unwrap_or_default());
         if HOLDS_FOLDING.get() {
             replica.hold_folding();
         }

@@ -29,16 +29,18 @@ use crate::ids::observed::Observed;
 use crate::refusal::Refusal;
 use crate::types::once::Once;
 use crate::types::operation::Operation;
+use crate::values::catalog::Catalog;
 use crate::values::cell::DataType;
 
 pub(crate) use answer::Answer;
 pub use gate::{Gate, Pass};
 pub(crate) use header::has_already;
 pub(crate) use look::{Look, Part};
-pub(crate) use page::{KeysPage, MembersPage, ValuesPage};
+pub(crate) use page::{KeysPage, MembersPage, NamesPage, ValuesPage};
 pub use token::{TOKEN_MAX_WRITERS, Token};
 pub(crate) use view::{
-    ClockView, CombiningView, DroppedView, FoldingView, LogView, MemberView, RepairView, StatusView, TrafficView,
+    ClockView, CombiningView, DroppedView, FoldingView, LeasesView, LogView, MemberView, RepairView, StatusView,
+    TrafficView, TriggersView,
 };
 
 /// A request that has the right form.
@@ -54,6 +56,8 @@ pub(crate) struct Call {
     pub observed: Option<Rc<Observed>>,
     /// `idempotency-key`, on writes.
     pub once: Option<Once>,
+    /// `dayfly-lease`, on a write that the host asks again.
+    pub claim: Option<u64>,
     pub kind: Kind,
 }
 
@@ -84,6 +88,14 @@ pub(crate) enum Kind {
     },
     Keys(KeysPage),
     Members(MembersPage),
+    View {
+        name: String,
+        /// JSON. What it means depends on the view.
+        until: Option<String>,
+    },
+    Trigger(String),
+    /// A list of views or triggers.
+    Definitions(Catalog, NamesPage),
     Status,
     /// Asks for a snapshot in the log.
     Snapshot,
@@ -112,11 +124,11 @@ pub(crate) fn parse(request: &Request) -> Result<Call, Refusal> {
     let (after, after_read) = header::token(&request.headers, "dayfly-after")?.unzip();
     let (context, _) = header::token(&request.headers, "dayfly-context")?.unwrap_or_default();
     let observed = header::observed(&request.headers)?.map(Rc::new);
-    let once = match kind {
-        Kind::Write { .. } => header::once(request)?,
-        _ => None,
+    let (once, claim) = match kind {
+        Kind::Write { .. } => (header::once(request)?, header::claim(&request.headers)),
+        _ => (None, None),
     };
-    Ok(Call { after, after_read: after_read.flatten(), context, observed, once, kind })
+    Ok(Call { after, after_read: after_read.flatten(), context, observed, once, claim, kind })
 }
 
 #[cfg(test)]

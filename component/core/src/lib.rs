@@ -9,6 +9,8 @@
 //! - `wire`: what replicas send each other, as bytes.
 //! - `store`: the database of one replica, and the join.
 //! - `types`: the CRDT types: what operations do to the store.
+//! - `views`: queries whose results follow the changes of the store.
+//! - `triggers`: what is to be done once a bound is reached.
 //! - `api`: the HTTP API, as requests and answers.
 //! - `member`: who the replicas are, and who is awake.
 //! - `spread`: how new writes reach all replicas.
@@ -32,8 +34,10 @@ mod spread;
 pub mod store;
 mod structures;
 pub mod time;
+pub mod triggers;
 pub mod types;
 mod values;
+mod views;
 mod wire;
 
 pub use dayfly_keys as keys;

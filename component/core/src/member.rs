@@ -303,9 +303,21 @@ impl Members {
 
     /// A member that does not understand these formats, frozen ones included, if there is one.
     pub fn without(&self, formats: Formats, now: Timestamp) -> Option<&str> {
-        let lacks = |host: &str| Formats::of_host(host).1 < formats;
+        if formats == Formats::default() {
+            None
+        } else {
+            self.whose_host(|host| Formats::of_host(host).1 < formats, now)
+        }
+    }
+
+    /// The same for one that does not understand folding, or holds it back.
+    pub fn against_folding(&self, now: Timestamp) -> Option<&str> {
+        self.whose_host(|host| !Formats::lets_fold(host), now)
+    }
+
+    fn whose_host(&self, lacks: impl Fn(&str) -> bool + Copy, now: Timestamp) -> Option<&str> {
         // Members share the texts of their hosts, so this is short.
-        if formats == Formats::default() || !self.table.hosts().any(lacks) {
+        if !self.table.hosts().any(lacks) {
             return None;
         }
         self.current(now).find(|(_, member)| !member.left && lacks(member.host)).map(|(name, _)| name)

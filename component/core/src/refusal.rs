@@ -57,6 +57,20 @@ pub enum Refusal {
     Overflow,
     /// The register has this value already.
     AlreadySet(String),
+    /// A bounded counter is less than the decrement.
+    Insufficient(String),
+    /// The rights for a decrement are not to be had at present.
+    NoRights,
+    /// The lease for a decrement is under way, as the claim with this number.
+    Leasing(u64),
+    /// No view has this name.
+    NoSuchView,
+    /// No trigger has this name.
+    NoSuchTrigger,
+    /// A view cannot be computed as it is defined, for this reason.
+    BrokenView(String),
+    /// A view takes more memory than a replica gives it.
+    ViewTooLarge,
     /// The idempotency key was used for another request.
     KeyReused,
     /// A member runs an earlier version, which would drop what this writes.
@@ -104,6 +118,11 @@ impl Refusal {
             Self::NoSuchPath | Self::SlashInKey => (404, "no_such_path"),
             Self::BadMethod(_) => (405, "bad_method"),
             Self::Overflow => (409, "overflow"),
+            Self::Insufficient(_) => (409, "insufficient"),
+            Self::NoSuchView => (404, "no_such_view"),
+            Self::NoSuchTrigger => (404, "no_such_trigger"),
+            Self::BrokenView(_) => (409, "broken_view"),
+            Self::ViewTooLarge => (507, "view_too_large"),
             Self::AlreadySet(_) => (409, "already_set"),
             Self::NotAllUnderstand(_) => (409, "needs_upgrade"),
             Self::PayloadTooLarge => (413, "payload_too_large"),
@@ -114,8 +133,9 @@ impl Refusal {
             Self::WrongOperation(_) => (422, "wrong_operation"),
             Self::BadValue(_) => (422, "bad_value"),
             Self::KeyReused => (422, "key_reused"),
-            Self::NotYet => (503, "not_yet"),
+            Self::NotYet | Self::Leasing(_) => (503, "not_yet"),
             Self::Busy => (503, "busy"),
+            Self::NoRights => (503, "no_rights"),
             Self::StoreFull => (507, "store_full"),
             Self::InBatch(_, inner) | Self::InField(_, inner) => inner.status_and_code(),
         }
@@ -131,22 +151,30 @@ impl Refusal {
             | Self::BadContext(text)
             | Self::WrongOperation(text)
             | Self::Forbidden(text)
+            | Self::Insufficient(text)
+            | Self::BrokenView(text)
             | Self::BadValue(text) => text.clone(),
             Self::NoToken => "send a token: authorization: Bearer TOKEN, or ?ticket=TOKEN for an event stream".into(),
             Self::BadToken(reason) => format!("the token is refused: {reason}"),
             Self::WrongKey => "this replica cannot read the frames of the others: give it their cluster-keys".into(),
             Self::NoSuchKey => "the key does not exist here; write to it to make it".into(),
             Self::NoSuchPath => "there is nothing at this path; the API has /v1/data/TYPE/KEY, /v1/data, /v1/read, \
-                                 /v1/batch, /v1/keys, /v1/members, /v1/status and /v1/openapi.json"
+                                 /v1/batch, /v1/keys, /v1/views, /v1/triggers, /v1/members, /v1/status and /v1/openapi.json"
                 .into(),
             Self::SlashInKey => "a key is one segment of the path: write each / of its name as %2F".into(),
             Self::BadMethod(allowed) => format!("this path takes {allowed}"),
+            Self::NoRights => "the rights to decrement are leased to others, or the broker did not confirm a lease; try again".into(),
+            Self::Leasing(_) => "the lease for the decrement is under way, and nothing is applied; send the request again".into(),
+            Self::NoSuchView => "the view does not exist here; define it with PUT".into(),
+            Self::NoSuchTrigger => "the trigger does not exist here; define it with PUT".into(),
+            Self::ViewTooLarge => "the views take more memory than the store may, or a product has more than 1000000 pairs; filter \
+                                   earlier, or run replicas with a larger store".into(),
             Self::Overflow => "the counter would leave its bounds; nothing was counted".into(),
             Self::AlreadySet(value) => {
                 format!("it has the value {} already: the first one stays until the key is deleted", excerpt(value))
             }
             Self::NotAllUnderstand(members) => format!(
-                "expires_in, expires_at, ivar, dayfly-observed and idempotency-key wait until all members know them, and {members} runs an earlier \
+                "this request needs a feature that all members must know, and {members} runs an earlier \
                  version: upgrade it, or wait until it has said farewell or is forgotten"
             ),
             Self::KeyReused => "this idempotency-key came with another request within a day: take a new one for each".into(),

@@ -209,6 +209,11 @@ impl Repair {
         self.suspicion.suspect_after(peer, next_ms, turn);
     }
 
+    /// Has peers that differ asked now.
+    pub fn hurry(&mut self, now: Timestamp) {
+        self.suspicion.hurry(now);
+    }
+
     /// Notes that this state includes that of a peer.
     pub fn dismiss(&mut self, peer: &str) {
         self.suspicion.agree(peer);

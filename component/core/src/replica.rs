@@ -1,18 +1,23 @@
 //! A replica: the composition of the layers. Calls in, effects out.
 
+mod barrier;
 mod comparing;
 mod corrections;
 mod deadlines;
+mod firing;
 mod folding;
 mod former_totals;
 mod identity;
+mod inbox_check;
 mod incoming;
 mod joining;
+mod leasing;
 mod members;
 mod moving;
 mod near;
 mod outage;
 mod outgoing;
+mod programs;
 mod repairing;
 mod requests;
 mod sealing;
@@ -39,13 +44,19 @@ use crate::spread::share_watch::ShareWatch;
 use crate::spread::snapshot::Log;
 use crate::store::Store;
 use crate::time::{Timestamp, Turn};
+use crate::triggers::Triggers;
+use crate::views::{TICK_ROWS, Views};
 use crate::wire::frame::Body;
 use crate::wire::tally::Tally;
+use barrier::Barrier;
 use corrections::Corrections;
 use deadlines::Deadline;
+use firing::Firing;
 use folding::Folding;
 use former_totals::FormerTotals;
 use identity::Spares;
+use inbox_check::InboxCheck;
+use leasing::Claims;
 use outage::Outage;
 pub use sealing::KeyState;
 use sealing::Sealing;
@@ -114,6 +125,12 @@ pub struct Replica {
     started_anew: bool,
     sealing: Sealing,
     watches: Watches,
+    views: Views,
+    triggers: Triggers,
+    firing: Firing,
+    claims: Claims,
+    barrier: Barrier,
+    inbox_check: InboxCheck,
     counts: Counts,
 }
 
@@ -130,6 +147,10 @@ struct Counts {
     redo_refused: u64,
     rescued: u64,
     inherited: u64,
+    fired: u64,
+    fire_failed: u64,
+    leases_granted: u64,
+    leases_refused: u64,
 }
 
 impl Replica {
@@ -176,6 +197,12 @@ impl Replica {
             started_anew: false,
             sealing: Sealing::default(),
             watches: Watches::default(),
+            views: Views::new(config.store_bytes),
+            triggers: Triggers::default(),
+            firing: Firing::default(),
+            claims: Claims::default(),
+            barrier: Barrier::default(),
+            inbox_check: InboxCheck::Whole(0),
             counts: Counts::default(),
             config,
         };
@@ -221,6 +248,8 @@ impl Replica {
         if std::mem::take(&mut self.has_left) {
             // The farewell was that of the incarnation, so a new one begins.
             self.incarnation = turn.now.0.max(self.incarnation + 1);
+            // It had no inbox meanwhile.
+            self.inbox_check = InboxCheck::Doubted;
         }
         self.awake_until = awake_until.min(turn.now.plus_ms(LEASE_MAX_MS)).max(turn.now);
         let own = self.record();
@@ -242,6 +271,7 @@ impl Replica {
         self.begin(turn);
         self.work(turn);
         self.make_corrections(turn.now, turn);
+        self.follow_changes(TICK_ROWS, turn);
         self.effects(turn)
     }
 
@@ -273,6 +303,10 @@ impl Replica {
         self.send_again(Timestamp(u64::MAX), turn);
         // As combiner, the shares of others.
         self.send_gathered(turn);
+        // Leases, so that no rights are locked.
+        self.end_claims(true, turn);
+        // Bounds that perhaps no other replica has seen reached.
+        self.ask_to_fire(true, turn);
         // Own writes.
         self.make_corrections(Timestamp(u64::MAX), turn);
         self.flush_all(turn);
@@ -318,6 +352,7 @@ impl Replica {
                 self.lose(&gone, turn);
             }
             self.repair.settle(*receipt, turn.now);
+            self.settle_leases(*receipt, turn);
             if self.log.settle(*receipt, turn.now) {
                 // Announces the new snapshot.
                 self.beat_at = Some(turn.now);
@@ -339,6 +374,7 @@ impl Replica {
             Ok(answered) => answered,
             Err(refusal) => (Answer::refusal(&refusal), None),
         };
+        let is_complete = self.repair.is_complete() && !answer.is_filling;
         if answer.etag().is_some_and(|etag| api::has_already(&request.headers, etag)) {
             answer = answer.not_modified();
         }
@@ -346,7 +382,7 @@ impl Replica {
             answer.body.clear();
         }
         answer.headers.push(("dayfly-replica".into(), self.name.clone()));
-        if !self.repair.is_complete() {
+        if !is_complete {
             answer.headers.push(("dayfly-complete".into(), "false".into()));
         }
         self.work(turn);
@@ -384,6 +420,8 @@ impl Replica {
             self.asleep = Some(asleep);
         }
         self.recent_roots = RecentRoots::default();
+        (self.views, self.triggers, self.claims) =
+            (Views::new(self.config.store_bytes), Triggers::default(), Claims::default());
         self.members = Members::new(self.config.retention_ms, self.config.skew_ms);
         self.writer = None;
         let unsettled = self.outbox.start_anew();
@@ -426,12 +464,15 @@ impl Replica {
             && self.log.first_message().is_none()
             && self.to_redo.is_empty()
             && self.corrections.due.is_none()
-            && (self.folding.probe.is_none() || !self.may_fold())
+            && self.claims.is_empty()
+            && self.firing.is_idle()
+            && (self.folding.probe.is_none() || !self.can_decide())
     }
 
     /// Ends a call: what the host has to do.
     fn effects(&mut self, turn: &mut Turn<'_>) -> Effects {
         self.plan_corrections(turn);
+        self.run_programs(turn);
         if !self.frames.is_empty() {
             self.outage.note_publish(turn.now);
         }
@@ -446,6 +487,8 @@ impl Replica {
             quiet: !self.repair.is_suspicious()
                 && self.beat_at.is_none()
                 && self.has_nothing_under_way()
+                && !self.views.are_behind()
+                && !self.triggers.is_imminent(turn.now)
                 && self.overlay.as_ref().is_none_or(|overlay| overlay.is_idle() && overlay.agrees()),
             started_anew: self.started_anew,
             replay: self.is_awake && (self.repair.wants_replay() || self.log.wants_replay()),

@@ -30,7 +30,7 @@ pub use compare::Lack;
 pub use exact::Difference;
 pub use retired::{Late, Ledger};
 pub use state::{CellRef, EntryRef, Joined, Store};
-pub use touched::Names;
+pub use touched::{Change, Feed, Names};
 pub use walk::Piece;
 pub use write::{Count, StoreFull, Write};
 pub use writer::SAVE_BLOCK;

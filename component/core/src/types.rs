@@ -2,6 +2,7 @@
 //! operations. Each file is one family; this one holds what they share.
 
 pub mod bound;
+pub mod catalog;
 pub mod counter;
 pub mod expiry;
 pub mod extreme;
@@ -11,6 +12,7 @@ pub mod map;
 pub mod once;
 pub mod operation;
 pub mod register;
+pub mod rights;
 pub mod set;
 #[cfg(test)]
 pub mod site;
@@ -37,12 +39,16 @@ pub fn apply(
     stamp: Stamp,
 ) -> Result<(), Refusal> {
     match operation {
+        Operation::Record(within, record) => catalog::write(write, *within, name, record.as_deref(), stamp),
         Operation::Delete => {
+            if data_type == DataType::BCounter {
+                rights::delete(write, name)?;
+            }
             let cells: Vec<Cell> = write.store().cells_of_key(name, data_type).map(|(cell, _)| cell.clone()).collect();
             cells.iter().try_for_each(|cell| leaf::remove(write, cell))
         }
         _ => match data_type {
-            DataType::Map => map::apply(write, &Cell::of_key(name, data_type), operation, None, stamp),
+            DataType::Map | DataType::Pair => map::apply(write, &Cell::of_key(name, data_type), operation, None, stamp),
             plain => leaf::apply(write, &Cell::of_key(name, plain), operation, None, stamp),
         },
     }
@@ -51,7 +57,7 @@ pub fn apply(
 /// Appends a key's value to a JSON text; false, and nothing appended, if the key does not exist.
 pub fn read(store: &Store, name: &str, data_type: DataType, json: &mut String) -> bool {
     match data_type {
-        DataType::Map => map::read(store, name, json),
+        DataType::Map | DataType::Pair => map::read(store, name, data_type, json),
         plain => match store.find(&Cell::of_key(name, plain)) {
             Some(cell) => {
                 leaf::read(store, cell, plain, json);
@@ -70,7 +76,7 @@ pub fn number(store: &Store, name: &str, data_type: DataType) -> Option<String> 
 
 /// When a key ends, if it ends as a whole.
 pub fn end(store: &Store, name: &str, data_type: DataType) -> Option<Timestamp> {
-    let ends_whole = !data_type.is_set() && data_type != DataType::Map && store.has_ends();
+    let ends_whole = !data_type.is_set() && !data_type.has_fields() && store.has_ends();
     let expiry = ends_whole.then(|| store.expiry(&Cell::of_key(name, data_type), &[])).flatten()?;
     (!expiry.is_lifted).then_some(expiry.at)
 }
@@ -78,19 +84,8 @@ pub fn end(store: &Store, name: &str, data_type: DataType) -> Option<Timestamp> 
 /// The value of a key of this type that has no entry.
 pub fn empty_value(data_type: DataType) -> &'static str {
     match data_type {
-        DataType::GSet | DataType::OrSet | DataType::RwSet | DataType::MvRegister => "[]",
-        DataType::Map => "{}",
-        DataType::GCounter
-        | DataType::PnCounter
-        | DataType::LwwRegister
-        | DataType::EwFlag
-        | DataType::DwFlag
-        | DataType::MaxRegister
-        | DataType::MinRegister
-        | DataType::IVar
-        | DataType::Expiry
-        | DataType::Baseline
-        | DataType::Repeat
-        | DataType::Fold => "null",
+        _ if data_type.is_set() || data_type == DataType::MvRegister => "[]",
+        _ if data_type.has_fields() => "{}",
+        _ => "null",
     }
 }

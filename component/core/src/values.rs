@@ -1,5 +1,6 @@
 //! What a key can hold: its cells and their types, the bytes of an entry, and how clients write both in JSON.
 
+pub mod catalog;
 pub mod cell;
 pub mod json;
 pub mod number;

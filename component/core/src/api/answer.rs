@@ -7,13 +7,16 @@ use std::rc::Rc;
 
 use serde::Serialize;
 
-use crate::api::header::ABSENT;
-use crate::api::page::MembersPage;
+use crate::api::header::{ABSENT, LEASE};
+use crate::api::listing::ANSWER_MAX_BYTES;
+use crate::api::page::{MembersPage, NamesPage};
 use crate::api::view::{MemberView, StatusView};
 use crate::refusal::Refusal;
 use crate::time::Timestamp;
 use crate::types::empty_value;
 use crate::values::cell::DataType;
+use crate::values::json;
+use crate::views::View;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
@@ -21,6 +24,8 @@ pub struct Answer {
     /// Headers, names in lower case.
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
+    /// It is of a view that has not caught up.
+    pub is_filling: bool,
 }
 
 impl Answer {
@@ -28,6 +33,45 @@ impl Answer {
     pub fn value(name: &str, data_type: DataType, value: Option<&str>, ends: Option<Timestamp>) -> Self {
         let value = value.unwrap_or_else(|| empty_value(data_type));
         Self::json(200, item(name, data_type, Some(value), ends).into_bytes())
+    }
+
+    /// With the locked rights of a bounded counter, if it has any.
+    pub fn with_locked(mut self, locked: i128) -> Self {
+        if locked > 0 {
+            self.body.pop();
+            self.body.extend(format!(",\"locked\":{locked}}}").bytes());
+        }
+        self
+    }
+
+    /// A view with its result.
+    pub fn view(name: &str, view: &View, is_filling: bool) -> Result<Self, Refusal> {
+        let value = match view.value(ANSWER_MAX_BYTES) {
+            // It may yet become smaller.
+            Err(_) if is_filling => return Err(Refusal::NotYet),
+            value => value?,
+        };
+        let mark = if is_filling { r#","filling":true"# } else { "" };
+        let body = format!(r#"{{"view":{},"value":{value}{mark}}}"#, json::text(name));
+        Ok(Self { is_filling, ..Self::json(200, body.into_bytes()) })
+    }
+
+    /// A page of what has these names, as the member `kind`.
+    pub fn named<'n>(
+        kind: &str,
+        names: impl Iterator<Item = &'n Rc<str>>,
+        show: impl Fn(&Rc<str>) -> Option<String>,
+        page: &NamesPage,
+    ) -> Self {
+        let (mut names, mut items, mut bytes, mut next) = (names.peekable(), Vec::new(), 0, String::new());
+        while let Some(name) = names.next() {
+            items.extend(show(name).inspect(|item| bytes += item.len()));
+            if names.peek().is_some() && (items.len() == page.limit || bytes > ANSWER_MAX_BYTES / 2) {
+                next = format!(r#","next":{}"#, json::text(name));
+                break;
+            }
+        }
+        Self::json(200, format!(r#"{{"{kind}":[{}]{next}}}"#, items.join(",")).into_bytes())
     }
 
     /// The fields of a map with the greatest numbers, greatest first.
@@ -44,7 +88,7 @@ impl Answer {
 
     /// 204, without a body.
     pub fn no_content() -> Self {
-        Self { status: 204, headers: Vec::new(), body: Vec::new() }
+        Self { status: 204, headers: Vec::new(), body: Vec::new(), is_filling: false }
     }
 
     /// How many operations of a batch were applied, which is all of them, and if that is asked for, whether each changed anything.
@@ -103,7 +147,10 @@ impl Answer {
         if let Refusal::BadMethod(allowed) = refusal {
             answer.headers.push(("allow".to_owned(), allowed.clone()));
         }
-        if *refusal == Refusal::NoSuchKey {
+        if let Refusal::Leasing(claim) = refusal {
+            answer.headers.push((LEASE.to_owned(), claim.to_string()));
+        }
+        if matches!(refusal, Refusal::NoSuchKey | Refusal::NoSuchView | Refusal::NoSuchTrigger) {
             answer.headers.push(("etag".to_owned(), ABSENT.to_owned()));
         }
         if status == 401 {
@@ -139,7 +186,7 @@ impl Answer {
     pub fn json(status: u16, body: Vec<u8>) -> Self {
         let mut headers = Vec::with_capacity(4);
         headers.push(("content-type".to_owned(), "application/json".to_owned()));
-        Self { status, headers, body }
+        Self { status, headers, body, is_filling: false }
     }
 
     pub fn of(status: u16, body: &impl Serialize) -> Self {

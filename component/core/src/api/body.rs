@@ -3,15 +3,18 @@
 
 use serde_json::value::RawValue;
 
-use crate::api::{header, key};
+use crate::api::header;
 use crate::http::Request;
 use crate::refusal::Refusal;
-use crate::types::operation::{Operation, take_text, take_type};
+use crate::types::operation::{Operation, keyed, take_key};
 use crate::values::cell::DataType;
 use crate::values::json::{self, Json, NESTING_MAX};
+use crate::values::number;
 
 pub const BODY_MAX_BYTES: usize = 2 * 1024 * 1024;
 pub const BATCH_MAX_OPERATIONS: usize = 10_000;
+/// With its name, a definition fits the smallest frame.
+const DEFINITION_MAX_BYTES: usize = 8 * 1024;
 /// The most keys that one request reads.
 const KEYS_MAX: usize = 1_000;
 
@@ -57,9 +60,7 @@ pub fn keys(request: &Request) -> Result<Vec<(String, DataType)>, Refusal> {
     let key = |(index, item): (usize, &RawValue)| {
         let key = || match Json::read(item, NESTING_MAX - 1, PARSED_MAX_BYTES)? {
             Json::Object(mut members) => {
-                let data_type = take_type(&mut members)?;
-                let name = take_text(&mut members, "key")?.into_owned();
-                key::check_name(&name)?;
+                let (name, data_type) = take_key(&mut members)?;
                 if members.is_empty() { Ok((name, data_type)) } else { Err(wrong()) }
             }
             _ => Err(wrong()),
@@ -84,15 +85,20 @@ fn checked(request: &Request) -> Result<&RawValue, Refusal> {
     json::check(text.map_err(|what| Refusal::BadJson(format!("the body is not JSON: {what}")))?)
 }
 
-/// An item of a batch: exactly `type`, `key` and one operation.
 fn keyed_operation(item: &RawValue) -> Result<(String, DataType, Operation), Refusal> {
-    let Json::Object(mut members) = Json::read(item, NESTING_MAX - 1, PARSED_MAX_BYTES)? else {
-        return Err(Refusal::BadRequest("it must be an object with type, key and exactly one operation".into()));
-    };
-    let data_type = take_type(&mut members)?;
-    let name = take_text(&mut members, "key")?;
-    key::check_name(&name)?;
-    Ok((name.into_owned(), data_type, Operation::parse(data_type, members, true)?))
+    keyed(Json::read(item, NESTING_MAX - 1, PARSED_MAX_BYTES)?)
+}
+
+/// The definition of a view or trigger, in canonical form.
+pub fn definition(request: &Request) -> Result<String, Refusal> {
+    let text = Json::read(checked(request)?, NESTING_MAX, PARSED_MAX_BYTES)?.canonical(number::written);
+    if text.len() > DEFINITION_MAX_BYTES {
+        return Err(Refusal::BadRequest(format!(
+            "a definition takes at most {DEFINITION_MAX_BYTES} bytes, not {}",
+            text.len()
+        )));
+    }
+    Ok(text)
 }
 
 #[cfg(test)]

@@ -46,7 +46,7 @@ impl Gate {
         match self.admit(&mut request, now) {
             Ok(until) => Ok(Pass { query: request.query, until }),
             Err(refusal) => {
-                let Answer { status, headers, body } = Answer::refusal(&refusal);
+                let Answer { status, headers, body, .. } = Answer::refusal(&refusal);
                 let body = if request.is_head() { Vec::new() } else { body };
                 Err(Box::new(Response { status, headers, body, after: None, effects: Effects::default() }))
             }
@@ -121,7 +121,16 @@ fn check_rights(claims: &Claims, request: &Request) -> Result<(), Refusal> {
             || lacks(reading, format!(" for all keys that begin with {}: ask for its prefix and type", quoted(prefix)));
         claims.permit(reading, prefix, data_type.map(DataType::name)).then_some(()).ok_or_else(refusal)
     };
+    let as_admin = || {
+        let is_admin = claims.grants.iter().any(|grant| grant.may.contains(&Right::Admin));
+        is_admin.then_some(()).ok_or_else(|| lacks(Right::Admin, format!(" for {}", quoted(&request.path))))
+    };
     match parse(request).map(|call| call.kind) {
+        Ok(Kind::View { name, .. }) => claims
+            .permit(reading, &name, Some("view"))
+            .then_some(())
+            .ok_or_else(|| lacks(reading, format!(" for the view {}", quoted(&name)))),
+        Ok(Kind::Write { operations, .. }) if matches!(operations[..], [(.., Operation::Record(..))]) => as_admin(),
         Ok(Kind::Read { name, data_type, .. }) => on_key(reading, &name, data_type, ""),
         Ok(Kind::ReadEach(keys)) => keys.iter().try_for_each(|(name, data_type)| on_key(reading, name, *data_type, "")),
         Ok(Kind::Values(page)) => on_prefix(&page.keys.prefix, page.data_type),
@@ -138,10 +147,8 @@ fn check_rights(claims: &Claims, request: &Request) -> Result<(), Refusal> {
         }),
         Ok(Kind::OpenApi) => Ok(()),
         // Paths that the API does not have may be those of the host.
-        Ok(Kind::Members(_) | Kind::Status | Kind::Snapshot) | Err(Refusal::NoSuchPath) => {
-            let is_admin = claims.grants.iter().any(|grant| grant.may.contains(&Right::Admin));
-            is_admin.then_some(()).ok_or_else(|| lacks(Right::Admin, format!(" for {}", quoted(&request.path))))
-        }
+        Ok(Kind::Members(_) | Kind::Status | Kind::Snapshot | Kind::Trigger(_) | Kind::Definitions(..))
+        | Err(Refusal::NoSuchPath) => as_admin(),
         Err(refusal) => Err(refusal),
     }
 }

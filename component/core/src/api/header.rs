@@ -67,6 +67,13 @@ pub fn once(request: &Request) -> Result<Option<Once>, Refusal> {
     Ok(Some(Once { key: key.to_owned(), digest }))
 }
 
+/// Names the claim for rights of a request that its host is to ask again.
+pub const LEASE: &str = "dayfly-lease";
+
+pub fn claim(headers: &Headers) -> Option<u64> {
+    all(headers, LEASE).last()?.parse().ok()
+}
+
 /// The tag of a key that does not exist, so that a client can wait for it to come into being.
 pub const ABSENT: &str = "\"absent\"";
 

@@ -2,21 +2,17 @@
 
 use crate::api::percent;
 use crate::refusal::Refusal;
-use crate::types::operation::type_of_name;
-use crate::values::cell::{DataType, NAME_MAX_BYTES};
+use crate::types::operation::{check_name, type_of_name};
+use crate::values::cell::DataType;
 
 /// The key that a path names.
 pub fn named(type_name: &str, segment: &str) -> Result<(String, DataType), Refusal> {
     let data_type = type_of_name(type_name)?;
-    let name = percent::decode(segment).map_err(|fault| Refusal::BadKey(format!("the key {fault}")))?;
-    check_name(&name)?;
-    Ok((name, data_type))
+    Ok((name(segment)?, data_type))
 }
 
-/// Refuses a key's name that is out of bounds.
-pub fn check_name(name: &str) -> Result<(), Refusal> {
-    if (1..=NAME_MAX_BYTES).contains(&name.len()) {
-        return Ok(());
-    }
-    Err(Refusal::BadKey(format!("a key takes 1 to {NAME_MAX_BYTES} bytes, not {}", name.len())))
+/// The name of a key, view or trigger in a path.
+pub fn name(segment: &str) -> Result<String, Refusal> {
+    let name = percent::decode(segment).map_err(|fault| Refusal::BadKey(format!("the key {fault}")))?;
+    check_name(&name).map(|()| name)
 }

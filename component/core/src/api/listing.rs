@@ -12,7 +12,7 @@ use crate::types::{self, map};
 use crate::values::cell::{Cell, DataType};
 
 /// An answer with values ends with the one that makes it longer than this.
-const ANSWER_BYTES: usize = 4 << 20;
+pub const ANSWER_MAX_BYTES: usize = 4 << 20;
 
 /// The first cells of all keys from a cell on whose names have this prefix. It takes no time for the other leaves of maps.
 fn keys<'s>(store: &'s Store, first: &Cell, prefix: &'s str) -> impl Iterator<Item = &'s Cell> + 's {
@@ -81,7 +81,7 @@ impl Answer {
         while let Some(cell) = rest.next() {
             bytes += items.last().map_or(0, String::len);
             items.push(read(store, &cell.name, cell.key_type));
-            if items.len() == *limit || bytes > ANSWER_BYTES {
+            if items.len() == *limit || bytes > ANSWER_MAX_BYTES {
                 next = rest.next().map(|_| cursor(cell).to_text());
                 break;
             }
@@ -95,7 +95,7 @@ impl Answer {
         let items = keys.iter().map(|(name, data_type)| {
             let item = read(store, name, *data_type);
             bytes += item.len();
-            if bytes > ANSWER_BYTES { Err(Refusal::AnswerTooLarge) } else { Ok(item) }
+            if bytes > ANSWER_MAX_BYTES { Err(Refusal::AnswerTooLarge) } else { Ok(item) }
         });
         let items: Vec<String> = items.collect::<Result<_, _>>()?;
         Ok(Self::list(items.into_iter(), None))

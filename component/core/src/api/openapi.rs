@@ -45,7 +45,8 @@ fn schema(name: &str) -> Value {
 
 fn describe(route: &Route, data_type: Option<DataType>, parameters: &Value) -> Value {
     let content = |name| json!({"application/json": {"schema": schema(&typed(name, data_type))}});
-    let names = data_type.map(|_| &"key").into_iter().chain(route.query).chain(route.headers);
+    let in_path = ["key", "name"].iter().filter(|name| route.path.ends_with(&format!("{{{name}}}")));
+    let names = in_path.chain(route.query).chain(route.headers);
     let names = names.chain(route.can_be_watched.then_some(&"last-event-id"));
     let mut responses = json!({"default": reference("responses", "Error")});
     if let Some(answer) = route.answer {
@@ -91,14 +92,16 @@ fn parameter(name: &str, route: &Route, data_type: Option<DataType>, all: &Value
 /// The schemas of a type's value, and of what `until` takes.
 fn value_and_bound(data_type: DataType) -> (&'static str, Option<&'static str>) {
     match data_type {
-        DataType::GCounter | DataType::PnCounter => ("Integer", Some("Number")),
+        DataType::GCounter | DataType::PnCounter | DataType::BCounter | DataType::LexCounter => {
+            ("Integer", Some("Number"))
+        }
         DataType::MaxRegister | DataType::MinRegister => ("Number", Some("Number")),
-        DataType::GSet | DataType::OrSet | DataType::RwSet => ("Elements", Some("Elements")),
+        DataType::GSet | DataType::OrSet | DataType::RwSet | DataType::TwoPSet => ("Elements", Some("Elements")),
         DataType::MvRegister => ("Elements", Some("Value")),
         DataType::LwwRegister | DataType::IVar => ("Value", Some("Value")),
         DataType::EwFlag | DataType::DwFlag => ("Boolean", Some("Boolean")),
-        DataType::Map => ("Map", None),
-        DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold => {
+        DataType::Map | DataType::Pair => ("Map", None),
+        DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold | DataType::Catalog => {
             unreachable!("no key has this type")
         }
     }
@@ -119,12 +122,14 @@ fn add_types(schemas: &mut Value) {
         }
         schemas[format!("{name}.Item")] = item;
         schemas[format!("{name}.Operation")]["anyOf"] = operations(data_type, &[]).into();
-        schemas["Map"]["additionalProperties"]["properties"][name] = value;
         in_batches.extend(operations(data_type, &[of_type.clone(), key.clone()]));
-        in_maps.extend(operations(data_type, &[of_type]));
+        if data_type.can_be_field() {
+            schemas["Map"]["additionalProperties"]["properties"][name] = value;
+            in_maps.extend(operations(data_type, &[of_type]));
+        }
     }
     schemas["Type"]["enum"] = DataType::ALL.into_iter().map(DataType::name).collect();
-    schemas["Fields"]["additionalProperties"]["anyOf"] = in_maps.into();
+    schemas["Field"]["anyOf"] = in_maps.into();
     schemas["Batch"]["items"]["anyOf"] = in_batches.into();
     schemas["Batch"]["maxItems"] = BATCH_MAX_OPERATIONS.into();
 }
@@ -133,7 +138,7 @@ fn add_types(schemas: &mut Value) {
 fn operations(data_type: DataType, beside: &[(&str, Value)]) -> Vec<Value> {
     let each = operations_of(data_type).iter().map(|(name, argument)| {
         let mut operation = object(&[beside, &[(name, schema(&format!("{argument:?}")))]].concat());
-        if *name != "remove" || data_type == DataType::RwSet {
+        if *name != "unlock" && (*name != "remove" || data_type.keeps_removals()) {
             operation["properties"]["expires_in"] = schema("ExpiresIn");
             operation["properties"]["expires_at"] = schema("ExpiresAt");
             // One of the two at most.

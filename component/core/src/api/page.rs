@@ -3,10 +3,10 @@
 use std::ops::RangeInclusive;
 
 use crate::api::look::TOP;
-use crate::api::{hex, key, query};
+use crate::api::{hex, query};
 use crate::config::is_name;
 use crate::refusal::{Refusal, quoted};
-use crate::types::operation::type_of_name;
+use crate::types::operation::{check_name, type_of_name};
 use crate::values::cell::{Cell, DataType};
 
 /// A page of `GET /v1/keys`.
@@ -94,6 +94,23 @@ impl ValuesPage {
     }
 }
 
+/// A page of the views or of the triggers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NamesPage {
+    /// Empty: from the first on.
+    pub after: String,
+    pub limit: usize,
+}
+
+impl NamesPage {
+    pub const QUERY: [&str; 2] = ["after", "limit"];
+
+    pub fn parse(query: &str) -> Result<Self, Refusal> {
+        let [after, limit] = query::parameters(query, Self::QUERY)?;
+        Ok(Self { after: after.unwrap_or_default(), limit: number_of("limit", limit, 1..=1000, 100)? })
+    }
+}
+
 impl MembersPage {
     pub const QUERY: [&str; 2] = ["after", "limit"];
 
@@ -149,7 +166,7 @@ impl KeyCursor {
         let [VERSION, number, name @ ..] = &bytes[..] else { return Err(refusal()) };
         let data_type = DataType::ALL.into_iter().find(|data_type| *data_type as u8 == *number).ok_or_else(refusal)?;
         let name = str::from_utf8(name).map_err(|_| refusal())?;
-        key::check_name(name).map_err(|_| refusal())?;
+        check_name(name).map_err(|_| refusal())?;
         Ok(Self { name: name.to_owned(), data_type })
     }
 

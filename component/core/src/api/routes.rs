@@ -1,15 +1,22 @@
 //! The table of routes. Requests are dispatched by it, and the OpenAPI document is made from it.
 
 use super::header::{self, Return};
-use super::{KeysPage, Kind, Look, MembersPage, ValuesPage, WriteAnswer, body, key, query};
+use super::{KeysPage, Kind, Look, MembersPage, NamesPage, ValuesPage, WriteAnswer, body, key, query};
 use crate::http::Request;
 use crate::refusal::Refusal;
+use crate::triggers::definition::Definition;
 use crate::types::operation::Operation;
+use crate::values::catalog::Catalog;
+use crate::values::cell::DataType;
+use crate::views::query::Query;
 
 /// Stands for all paths of keys.
 pub const KEY_PATH: &str = "/v1/data/{type}/{key}";
 
-/// The segments of a key's path as they were sent: type and name. Empty for other paths.
+const VIEW_PATH: &str = "/v1/views/{name}";
+const TRIGGER_PATH: &str = "/v1/triggers/{name}";
+
+/// The segments of a path as they were sent: type and name. Empty where it has none.
 type Key<'r> = (&'r str, &'r str);
 
 /// A method on a path. Parameters and schemas are named as in `components.json`; `{type}` stands for the type of the key.
@@ -46,7 +53,9 @@ const STATUS: Route = Route {
 const READ: Route = Route { headers: OF_READS, can_be_watched: true, ..STATUS };
 const WRITE: Route = Route { method: "POST", headers: OF_WRITES, answer: None, ..STATUS };
 
-pub static ROUTES: [Route; 11] = [
+const DEFINE: Route = Route { method: "PUT", headers: &["dayfly-after", "dayfly-context", "idempotency-key"], ..WRITE };
+
+pub static ROUTES: [Route; 19] = [
     Route {
         path: KEY_PATH,
         id: "read_{type}",
@@ -113,6 +122,73 @@ pub static ROUTES: [Route; 11] = [
         parse: |request, _| MembersPage::parse(&request.query).map(Kind::Members),
         ..READ
     },
+    Route {
+        path: "/v1/views",
+        id: "list_views",
+        summary: "List the views with their definitions",
+        query: &NamesPage::QUERY,
+        answer: Some("Views"),
+        parse: |request, _| Ok(Kind::Definitions(Catalog::Views, NamesPage::parse(&request.query)?)),
+        ..READ
+    },
+    Route {
+        path: VIEW_PATH,
+        id: "define_view",
+        summary: "Define a view",
+        body: Some("Query"),
+        parse: define_view,
+        ..DEFINE
+    },
+    Route {
+        method: "DELETE",
+        path: VIEW_PATH,
+        id: "delete_view",
+        summary: "Delete a view",
+        parse: |_, (_, segment)| Ok(record(Catalog::Views, key::name(segment)?, None)),
+        ..DEFINE
+    },
+    Route {
+        path: VIEW_PATH,
+        id: "read_view",
+        summary: "Read, wait for or watch a view",
+        query: &["until"],
+        answer: Some("View"),
+        parse: read_view,
+        ..READ
+    },
+    Route {
+        path: "/v1/triggers",
+        id: "list_triggers",
+        summary: "List the triggers with their definitions",
+        query: &NamesPage::QUERY,
+        answer: Some("Triggers"),
+        parse: |request, _| Ok(Kind::Definitions(Catalog::Triggers, NamesPage::parse(&request.query)?)),
+        ..READ
+    },
+    Route {
+        path: TRIGGER_PATH,
+        id: "define_trigger",
+        summary: "Define a trigger",
+        body: Some("TriggerDefinition"),
+        parse: define_trigger,
+        ..DEFINE
+    },
+    Route {
+        method: "DELETE",
+        path: TRIGGER_PATH,
+        id: "delete_trigger",
+        summary: "Delete a trigger",
+        parse: |_, (_, segment)| Ok(record(Catalog::Triggers, key::name(segment)?, None)),
+        ..DEFINE
+    },
+    Route {
+        path: TRIGGER_PATH,
+        id: "read_trigger",
+        summary: "Read or watch how a trigger fares",
+        answer: Some("Trigger"),
+        parse: |_, (_, segment)| key::name(segment).map(Kind::Trigger),
+        ..READ
+    },
     STATUS,
     Route {
         path: "/v1/snapshot",
@@ -134,11 +210,10 @@ pub static ROUTES: [Route; 11] = [
 
 /// Finds the route of a request, and has it check all but the tokens.
 pub fn dispatch(request: &Request) -> Result<Kind, Refusal> {
-    let (path, key) = match request.path.strip_prefix("/v1/data/").and_then(|rest| rest.split_once('/')) {
-        Some((_, name)) if name.contains('/') => return Err(Refusal::SlashInKey),
-        Some(key) => (KEY_PATH, key),
-        None => (&*request.path, ("", "")),
-    };
+    let (path, key) = pattern(&request.path);
+    if key.1.contains('/') {
+        return Err(Refusal::SlashInKey);
+    }
     // A `HEAD` asks what a `GET` asks; its answer leaves the body out.
     let method = if request.is_head() { "GET" } else { &request.method };
     let Some(route) = ROUTES.iter().find(|route| route.method == method && route.path == path) else {
@@ -146,13 +221,20 @@ pub fn dispatch(request: &Request) -> Result<Kind, Refusal> {
         let allowed = methods.collect::<Vec<_>>().join(", ").replace("GET", "GET, HEAD");
         return Err(if allowed.is_empty() { Refusal::NoSuchPath } else { Refusal::BadMethod(allowed) });
     };
-    if method != "POST" {
+    if !matches!(method, "POST" | "PUT") {
         body::refuse_any(request)?;
     }
     if route.query.is_empty() {
         query::parameters(&request.query, [])?;
     }
     (route.parse)(request, key)
+}
+
+/// A path as the table has it, and its segments.
+fn pattern(path: &str) -> (&str, Key<'_>) {
+    let named = |pattern: &'static str| Some((pattern, ("", path.strip_prefix(pattern.strip_suffix("{name}")?)?)));
+    let of_key = path.strip_prefix("/v1/data/").and_then(|rest| rest.split_once('/')).map(|key| (KEY_PATH, key));
+    of_key.or_else(|| named(VIEW_PATH)).or_else(|| named(TRIGGER_PATH)).unwrap_or((path, ("", "")))
 }
 
 fn read(request: &Request, (type_name, segment): Key<'_>) -> Result<Kind, Refusal> {
@@ -178,4 +260,28 @@ fn delete(_: &Request, (type_name, segment): Key<'_>) -> Result<Kind, Refusal> {
 fn batch(request: &Request, _: Key<'_>) -> Result<Kind, Refusal> {
     let changes = header::preferred_return(&request.headers) == Some(Return::Representation);
     Ok(Kind::Write { operations: body::batch(request)?, answer: WriteAnswer::Batch { changes } })
+}
+
+fn read_view(request: &Request, (_, segment): Key<'_>) -> Result<Kind, Refusal> {
+    let [until] = query::parameters(&request.query, ["until"])?;
+    Ok(Kind::View { name: key::name(segment)?, until })
+}
+
+fn define_view(request: &Request, (_, segment): Key<'_>) -> Result<Kind, Refusal> {
+    let (name, definition) = (key::name(segment)?, body::definition(request)?);
+    Query::parse(&definition)?;
+    Ok(record(Catalog::Views, name, Some(definition)))
+}
+
+fn define_trigger(request: &Request, (_, segment): Key<'_>) -> Result<Kind, Refusal> {
+    let (name, definition) = (key::name(segment)?, body::definition(request)?);
+    Definition::parse(&definition)?;
+    Ok(record(Catalog::Triggers, name, Some(definition)))
+}
+
+fn record(within: Catalog, name: String, definition: Option<String>) -> Kind {
+    Kind::Write {
+        operations: vec![(name, DataType::Catalog, Operation::Record(within, definition))],
+        answer: WriteAnswer::Minimal,
+    }
 }

@@ -2,6 +2,8 @@
 
 use serde::Serialize;
 
+use crate::views::ViewsStatus;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct MemberView<'a> {
     pub name: &'a str,
@@ -53,6 +55,9 @@ pub struct StatusView<'a> {
     pub combining: CombiningView,
     pub log: LogView,
     pub folding: FoldingView<'a>,
+    pub views: ViewsStatus,
+    pub triggers: TriggersView,
+    pub leases: LeasesView,
     pub sent: TrafficView,
     pub received: TrafficView,
 }
@@ -94,6 +99,21 @@ pub struct FoldingView<'a> {
     pub offline: u64,
     pub rescued: u64,
     pub inherited: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct TriggersView {
+    pub waiting: usize,
+    pub due: usize,
+    pub fired: u64,
+    pub failed: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct LeasesView {
+    pub open: usize,
+    pub granted: u64,
+    pub refused: u64,
 }
 
 /// Frames, by why they were dropped.

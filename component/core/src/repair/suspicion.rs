@@ -75,6 +75,12 @@ impl Suspicion {
         }
     }
 
+    /// Has a repair start now, if a peer differs.
+    pub fn hurry(&mut self, now: Timestamp) {
+        self.check_at = self.check_at.map(|at| at.min(now));
+        self.has_waited = self.check_at.is_some();
+    }
+
     /// Whether to start a repair now. If so, no peer is suspected any more.
     ///
     /// `lacks_something`: whether this replica has known gaps. Without any it lets the other side ask first: else both

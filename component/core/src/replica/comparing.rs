@@ -15,16 +15,15 @@ impl Replica {
             return;
         }
         if root == self.store.root() {
-            self.members.include(from, root);
+            self.include(from, root);
             self.repair.agree(from, complete, turn.now);
         } else if self.recent_roots.has(root) && self.members.get(from).is_some() && !self.members.is_combiner(from) {
             // The peer will receive the newer writes anyway.
-            self.members.include(from, root);
+            self.include(from, root);
             self.repair.dismiss(from);
-        } else if self.overlay.is_none()
-            && (complete || !self.repair.is_complete())
-            && self.members.included(from) != Some(root)
-        {
+        } else if self.members.included(from) == Some(root) {
+            self.include(from, root);
+        } else if self.overlay.is_none() && (complete || !self.repair.is_complete()) {
             self.repair.suspect(from, turn);
         }
     }
@@ -32,7 +31,7 @@ impl Replica {
     pub(super) fn compare_with_combiner(&mut self, sender: Sender<'_>, turn: &mut Turn<'_>) {
         let (from, Sender { complete, root, .. }) = (sender.name(), sender);
         if root == self.store.root() {
-            self.members.include(from, root);
+            self.include(from, root);
             return self.repair.agree(from, complete, turn.now);
         }
         // A combiner receives no roots, so only a request shows it what it lacks.

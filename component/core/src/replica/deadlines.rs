@@ -6,6 +6,7 @@ use super::Replica;
 use crate::fold::WRITER_MAX_MS;
 use crate::spread::overlay::Overlay;
 use crate::time::{Timestamp, Turn};
+use crate::views::TURN_ROWS;
 use crate::wire::frame::Body;
 
 /// How long after its last frame of writes a replica sends its root once more, so that a peer that missed the frame notices.
@@ -35,12 +36,20 @@ pub(super) enum Deadline {
     Correct,
     /// Look whether folding has anything to do.
     Fold,
+    /// Work on views that are behind.
+    Views,
+    /// Ask for the attempt of a trigger, or give up one that was handed to this replica.
+    Trigger,
+    /// End a claim for rights whose time is over, or ask another peer for its root.
+    Claim,
+    /// Send a probe again that has not come back.
+    Probe,
     /// Only to be called: so an idle replica does not mistake the pause for a freeze.
     Alive,
 }
 
 impl Deadline {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 16] = [
         Self::Combined,
         Self::Burst,
         Self::Resend,
@@ -52,6 +61,10 @@ impl Deadline {
         Self::End,
         Self::Correct,
         Self::Fold,
+        Self::Views,
+        Self::Trigger,
+        Self::Claim,
+        Self::Probe,
         Self::Alive,
     ];
 }
@@ -78,7 +91,7 @@ impl Replica {
             self.tend_repair(turn);
         }
         self.end_repair(turn);
-        if !self.store.late.dropped.is_empty() && self.may_fold() && self.repair.is_idle() {
+        if !self.store.late.dropped.is_empty() && self.can_decide() && self.repair.is_idle() {
             self.rescue(turn);
         }
         if self.is_due(Deadline::Fold, turn.now) {
@@ -94,6 +107,32 @@ impl Replica {
         if self.is_awake && self.repair.is_complete() {
             self.tend_log(turn);
         }
+    }
+
+    /// Does what views, triggers and leases have due. It comes last in a call, since it follows from all that the call has changed.
+    pub(super) fn run_programs(&mut self, turn: &mut Turn<'_>) {
+        self.follow_changes(TURN_ROWS, turn);
+        if !self.is_awake {
+            return;
+        }
+        if !self.firing.is_idle() {
+            self.fire(turn);
+            self.follow_changes(TURN_ROWS, turn);
+        }
+        if self.triggers.has_work() {
+            self.ask_to_fire(false, turn);
+        }
+        if !self.claims.is_empty() {
+            self.end_claims(false, turn);
+            self.check_inbox(turn);
+        }
+        if self.needs_barrier() {
+            self.tend_barrier(turn);
+        }
+    }
+
+    fn needs_barrier(&self) -> bool {
+        !self.claims.is_empty() || !self.firing.is_idle()
     }
 
     /// `None`: nothing is due at any time.
@@ -121,8 +160,18 @@ impl Replica {
             Deadline::Fold => {
                 // A clock that jumps back must not put it off.
                 let is_far = self.folding.look_at.since_ms(now) > self.config.retention_ms + WRITER_MAX_MS;
-                self.may_fold().then_some(if is_far { now } else { self.folding.look_at })
+                self.can_decide().then_some(if is_far { now } else { self.folding.look_at })
             }
+            Deadline::Views => (self.is_awake && self.views.are_behind()).then_some(now),
+            Deadline::Trigger if self.is_awake && (self.triggers.has_work() || !self.firing.is_idle()) => {
+                let at_once = self.next_to_fire().map(|_| now);
+                [at_once, self.triggers.next_ask(), self.firing.due()].into_iter().flatten().min()
+            }
+            Deadline::Claim if self.is_awake && !self.claims.is_empty() => {
+                self.claims.due().into_iter().chain(self.inbox_check.due()).min()
+            }
+            Deadline::Probe if self.is_awake && self.needs_barrier() => self.barrier.due(),
+            Deadline::Trigger | Deadline::Claim | Deadline::Probe => None,
             Deadline::Alive => self.is_awake.then(|| now.plus_ms(self.config.retention_ms / 4)),
         }
     }

@@ -1,7 +1,7 @@
 //! Folding: when this replica may do what `fold.rs` finds due, and the writes of it.
 
 use super::Replica;
-use super::incoming::Sender;
+use super::barrier::PROBE_MS;
 use crate::api::FoldingView;
 use crate::effect::Route;
 use crate::fold::{Pace, Round};
@@ -11,11 +11,6 @@ use crate::store::Write;
 use crate::time::{Timestamp, Turn};
 use crate::types::counter;
 use crate::values::payload::fold::{self, Fold};
-use crate::wire::formats::Formats;
-use crate::wire::frame::Body;
-
-/// A probe that takes longer does not show that this replica is up to date.
-const PROBE_MS: u32 = 2_000;
 
 /// The most removals of one transaction, so that it fits the smallest frame.
 const REMOVALS_MAX: usize = 64;
@@ -39,7 +34,7 @@ pub(super) struct Folding {
 }
 
 impl Replica {
-    /// Keeps the cluster from folding while this replica is a member: it says that it does not understand that.
+    /// Keeps the cluster from folding while this replica is a member.
     pub fn hold_folding(&mut self) {
         self.folding.is_held = true;
     }
@@ -73,15 +68,15 @@ impl Replica {
         }
     }
 
-    /// Whether the state is fit to judge proposals by.
-    pub(super) fn may_fold(&self) -> bool {
+    /// Whether the state is fit to decide by: it is awake, and neither a repair nor stored state is half joined.
+    pub(super) fn can_decide(&self) -> bool {
         self.is_awake && self.repair.is_complete() && !self.repair.is_partial() && !self.is_loading()
     }
 
     /// A member that keeps the cluster from folding, with the reason.
     fn holder(&self, now: Timestamp) -> Option<(&'static str, &str)> {
         let own = self.folding.is_held.then_some(&*self.name);
-        let member = own.or_else(|| self.members.without(Formats::WITH_FOLDING, now)).map(|name| ("member", name));
+        let member = own.or_else(|| self.members.against_folding(now)).map(|name| ("member", name));
         member.or_else(|| self.clocks.lately_off(self.pace().wait_ms / 2, now).map(|name| ("clock", name)))
     }
 
@@ -108,8 +103,7 @@ impl Replica {
         if self.folding.probe.take().is_some() {
             self.folding.has_lost_probe = true;
         } else if self.has_folding_to_do(turn.now) {
-            let number = (turn.chance)();
-            self.send(Route::One(self.name.clone()), Body::Probe(number), Some(PROBE_MS), turn);
+            let number = self.send_probe(Route::One(self.name.clone()), turn);
             self.folding.probe = Some((number, turn.now));
             self.folding.look_at = turn.now.plus_ms(PROBE_MS.into());
         } else {
@@ -117,15 +111,10 @@ impl Replica {
         }
     }
 
-    pub(super) fn take_probe(&mut self, from: Sender<'_>, number: u64, turn: &mut Turn<'_>) {
-        let is_awaited =
-            |probe: &mut (u64, Timestamp)| probe.0 == number && turn.now.since_ms(probe.1) < PROBE_MS.into();
-        if !self.is_own(from) || self.folding.probe.take_if(is_awaited).is_none() {
-            return;
-        }
+    pub(super) fn fold_after_probe(&mut self, turn: &mut Turn<'_>) {
         self.folding.has_lost_probe = false;
         self.follow_ledger();
-        if self.may_fold() && self.has_folding_to_do(turn.now) {
+        if self.can_decide() && self.has_folding_to_do(turn.now) {
             self.fold(turn);
             self.flush_all(turn);
             self.folding.look_at = turn.now;
@@ -182,7 +171,7 @@ impl Replica {
         }
     }
 
-    fn drop_entries(&mut self, writer: WriterId, dots: &[Dot], turn: &mut Turn<'_>) {
+    pub(super) fn drop_entries(&mut self, writer: WriterId, dots: &[Dot], turn: &mut Turn<'_>) {
         for dots in dots.chunks(REMOVALS_MAX) {
             let drop_all = |write: &mut Write<'_>| {
                 for Dot { writer, seq } in dots {

@@ -12,7 +12,6 @@ use crate::fold::WRITER_MAX_MS;
 use crate::ids::dot::{Dot, Seq, WriterId, time_of_rank};
 use crate::store::RemovedTotals;
 use crate::time::{Timestamp, Turn};
-use crate::wire::formats::Formats;
 use crate::wire::frame::{Body, Handover};
 
 /// The most ids kept for successors, and the most handovers remembered.
@@ -84,7 +83,7 @@ impl Replica {
     }
 
     pub(super) fn is_folding_understood(&self, now: Timestamp) -> bool {
-        !self.folding.is_held && self.members.without(Formats::WITH_FOLDING, now).is_none()
+        !self.folding.is_held && self.members.against_folding(now).is_none()
     }
 
     /// At a farewell, hands all ids to the youngest peer. Without one they are kept, in case this replica is woken again.

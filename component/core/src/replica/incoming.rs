@@ -27,7 +27,7 @@ impl<'a> Sender<'a> {
 /// Whether the root in a frame can be compared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Root {
-    /// It is from before a freeze.
+    /// It is from before a freeze, or of no use for another reason.
     Old,
     /// It is from the midst of a repair. With a combiner the sender would send no later one soon.
     Passing,
@@ -64,6 +64,8 @@ impl Replica {
             Body::Beat => self.take_beat(from, turn),
             Body::Wake => self.take_wake(from, turn),
             Body::Delta(_) => self.take_delta(from, writes, turn),
+            Body::Lease(_) => self.take_lease(from, writes, turn),
+            Body::Fire(name, id) => self.take_fire(from, &name, id, turn),
             Body::Share(_) => self.take_share(from, &writes.into_chunk(), turn),
             Body::Combined(combined) => self.take_combined(from, combined, writes, turn),
             Body::Link(link) => self.take_link(from, link, turn),
@@ -103,6 +105,14 @@ impl Replica {
         }
     }
 
+    /// Its root is not compared: where other writes go through the combiner, it differs from those of all receivers.
+    fn take_lease(&mut self, from: Sender<'_>, writes: Writes<'_>, turn: &mut Turn<'_>) {
+        self.log.grow(from.bytes);
+        if self.hear(from, Root::Old, turn) {
+            self.take_writes(writes, turn);
+        }
+    }
+
     /// Whether this replica sent the frame, as it receives its own frames to everyone too.
     pub(super) fn is_own(&mut self, from: Sender<'_>) -> bool {
         let is_own = from.name() == self.name && from.record.incarnation == self.incarnation;
@@ -115,6 +125,7 @@ impl Replica {
         if self.is_own(from) {
             return false;
         }
+        self.inbox_check.count(from.bytes);
         let name = from.name();
         if name == self.name {
             // Sent by an earlier incarnation.

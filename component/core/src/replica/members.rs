@@ -34,13 +34,12 @@ impl Replica {
     }
 
     pub(super) fn record(&self) -> Record {
-        let formats = if self.folding.is_held { Formats::WITH_REPEATS } else { Formats::OWN };
         Record {
             name: self.name.clone(),
             incarnation: self.incarnation,
             left: self.has_left,
             awake_until: self.awake_until,
-            host: formats.told_with(&self.config.host).into(),
+            host: Formats::OWN.told_with(&self.config.host, self.folding.is_held).into(),
             region: (*self.config.region).into(),
             zone: (*self.config.zone).into(),
         }

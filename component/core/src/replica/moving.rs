@@ -1,5 +1,6 @@
 //! Moving to a fresh instance, since an instance never gives back memory.
 
+use super::inbox_check::InboxCheck;
 use super::{Counts, Replica};
 use crate::config::Config;
 use crate::effect::{Effects, FrameId};
@@ -24,6 +25,7 @@ impl Replica {
     pub fn pack(&self, now: Timestamp) -> Option<Vec<Vec<u8>>> {
         let is_alone = self.overlay.is_none()
             && self.unread.is_empty()
+            && !self.triggers.is_imminent(now)
             && !self.share_watch.is_owed()
             && self.store.late.dots.is_empty();
         if !self.is_awake || self.is_loading() || self.repair.is_partial() || !self.has_nothing_under_way() || !is_alone
@@ -133,6 +135,8 @@ impl Replica {
             }
             self.repair.suspect(name, turn);
         }
+        // The other instance may have been in doubt.
+        self.inbox_check = InboxCheck::Doubted;
         (self.is_awake, self.has_told_complete) = (true, true);
         Ok(())
     }
@@ -161,6 +165,10 @@ impl Counts {
             &mut self.redo_refused,
             &mut self.rescued,
             &mut self.inherited,
+            &mut self.fired,
+            &mut self.fire_failed,
+            &mut self.leases_granted,
+            &mut self.leases_refused,
         ]
     }
 }

@@ -12,6 +12,7 @@ use crate::store::Late;
 use crate::time::{Timestamp, Turn};
 use crate::types::counter;
 use crate::types::once::Once;
+use crate::values::catalog::Catalog;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::{request, total};
 
@@ -105,7 +106,9 @@ impl Replica {
         let until = self.store.ledger().tails.until;
         let dropped: Vec<_> = self.store.late.dropped.extract_if(.., |(dot, ..)| dot.writer.rank() < until).collect();
         for (dot, cell, payload) in dropped {
-            let is_value = cell.has_value() || (cell.leaf == DataType::Expiry && !request::is_cell(&cell));
+            let is_value = cell.has_value()
+                || Catalog::of(&cell).is_some_and(|(catalog, _)| catalog != Catalog::Rights)
+                || (cell.leaf == DataType::Expiry && !request::is_cell(&cell));
             if cell.leaf.is_counter() {
                 let amount = self.missing_amount(dot, &cell, total::amount(cell.leaf, &payload));
                 let [up, down] = [amount, -amount].map(|side| u64::try_from(side).unwrap_or(0));

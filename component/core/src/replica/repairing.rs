@@ -162,7 +162,7 @@ impl Replica {
         let equal = self.store.root() == root;
         let reply = Reply { from, complete, root, changed, equal, bytes };
         if let Some((peer, root)) = self.repair.answered(answer, reply, turn, &self.store) {
-            self.members.include(&peer, root);
+            self.include(&peer, root);
         }
         self.follow_ledger();
         // Only the last piece shows whether the states are equal.

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use super::Replica;
 use super::spreading::Way;
 use crate::api::{
-    Answer, Call, ClockView, CombiningView, Kind, LogView, Look, MemberView, Part, RepairView, StatusView, Token,
-    WriteAnswer, observed, openapi,
+    Answer, Call, ClockView, CombiningView, Kind, LeasesView, LogView, Look, MemberView, Part, RepairView, StatusView,
+    Token, TriggersView, WriteAnswer, observed, openapi,
 };
 use crate::effect::{FrameId, Route};
 use crate::ids::clock::Stamp;
@@ -19,7 +19,8 @@ use crate::store::Write;
 use crate::time::{Timestamp, Turn};
 use crate::types::once::Once;
 use crate::types::operation::Operation;
-use crate::types::{self, map};
+use crate::types::{self, map, rights};
+use crate::values::catalog::Catalog;
 use crate::values::cell::{Cell, DataType};
 use crate::wire::formats::Formats;
 use crate::wire::frame::Body;
@@ -34,6 +35,22 @@ pub(super) struct Applied {
 
 impl Replica {
     pub(super) fn answer(&mut self, call: Call, turn: &mut Turn<'_>) -> Result<(Answer, Option<FrameId>), Refusal> {
+        let mut claim = call.claim;
+        let answered = self.answer_with(call, &mut claim, turn);
+        if let Some(number) = claim.filter(|_| !matches!(answered, Err(Refusal::Leasing(_)))) {
+            self.end_claim(number, turn);
+        }
+        self.counts.leases_refused += u64::from(matches!(answered, Err(Refusal::NoRights | Refusal::Insufficient(_))));
+        answered
+    }
+
+    /// `claim`: the number of the claim for rights that the request has, or gets.
+    fn answer_with(
+        &mut self,
+        call: Call,
+        claim: &mut Option<u64>,
+        turn: &mut Turn<'_>,
+    ) -> Result<(Answer, Option<FrameId>), Refusal> {
         if self.is_locked_out(turn.now) && call.kind != Kind::Status {
             return Err(Refusal::WrongKey);
         }
@@ -42,7 +59,7 @@ impl Replica {
         }
         let answer = match call.kind {
             Kind::Write { operations, answer } => {
-                return self.write(operations, answer, call.context, (call.observed, call.once), turn);
+                return self.write(operations, answer, call.context, (call.observed, call.once, claim), turn);
             }
             Kind::Read { name, data_type, look } => {
                 let answer = self.read(&name, data_type, &look, turn.now)?.tagged();
@@ -76,6 +93,12 @@ impl Replica {
                 });
                 Answer::members(views, &page)
             }
+            Kind::View { name, until } => self.read_view(&name, until.as_deref(), turn)?.tagged(),
+            Kind::Trigger(name) => {
+                let trigger = self.show_trigger(&name, turn.now).ok_or(Refusal::NoSuchTrigger)?;
+                Answer::json(200, trigger.into_bytes()).tagged()
+            }
+            Kind::Definitions(within, page) => self.list(within, &page, turn.now).tagged(),
             Kind::OpenApi => Answer::json(200, openapi::document()).tagged(),
             Kind::Status => Answer::status(&self.status(turn)),
             Kind::Snapshot if self.config.log_bytes == 0 => {
@@ -114,7 +137,8 @@ impl Replica {
             return Err(Refusal::NoSuchKey);
         }
         let ends = types::end(&self.store, name, data_type);
-        Ok(Answer::value(name, data_type, exists.then_some(&value), ends))
+        let locked = if data_type == DataType::BCounter { rights::locked(&self.store, name, now) } else { 0 };
+        Ok(Answer::value(name, data_type, exists.then_some(&value), ends).with_locked(locked))
     }
 
     /// Adds the `dayfly-context` of a read to its answer, unless some member would not understand it.
@@ -135,7 +159,7 @@ impl Replica {
     }
 
     /// Refuses what some member would not understand, and so drop with all else in the frame. Has what is to end begin now.
-    fn check_formats(
+    pub(super) fn check_formats(
         &self,
         operations: &mut [(String, DataType, Operation)],
         of_headers: Formats,
@@ -153,7 +177,7 @@ impl Replica {
         mut operations: Vec<(String, DataType, Operation)>,
         kind: WriteAnswer,
         mut context: Token,
-        (observed, once): (Option<Rc<Observed>>, Option<Once>),
+        (observed, once, claim): (Option<Rc<Observed>>, Option<Once>, &mut Option<u64>),
         turn: &mut Turn<'_>,
     ) -> Result<(Answer, Option<FrameId>), Refusal> {
         if self.outbox.is_busy() || self.log.is_full() {
@@ -182,6 +206,10 @@ impl Replica {
                 (None, vec![false; count])
             }
             None => {
+                if let [(name, _, Operation::Record(within, Some(definition)))] = &operations[..] {
+                    self.check_definition(*within, name, definition)?;
+                }
+                self.cover(&mut operations, claim, turn)?;
                 let Applied { after, changed } = self.apply(operations, observed, once, is_batch, turn)?;
                 (after, changed)
             }
@@ -305,7 +333,9 @@ impl Replica {
             let is_repeated = written.once.as_ref().is_some_and(|once| once.first(&self.store).is_some());
             let is_lost =
                 self.store.is_retired(written.first.writer) && self.was_folded_without(written.first) == Some(true);
-            if is_repeated || (self.store.has_seen_all(&written.dots) && !is_lost) {
+            // A trigger whose run is lost fires again, unless another replica has done it meanwhile.
+            let is_run = matches!(written.operations.last(), Some((.., Operation::Record(Catalog::Runs, _))));
+            if is_run || is_repeated || (self.store.has_seen_all(&written.dots) && !is_lost) {
                 // Its client has sent it again meanwhile, or it was published after all.
                 continue;
             }
@@ -318,7 +348,7 @@ impl Replica {
     }
 
     pub(super) fn status(&self, turn: &Turn<'_>) -> StatusView<'_> {
-        let counts = &self.counts;
+        let (counts, (waiting, due)) = (&self.counts, self.triggers.counts());
         StatusView {
             name: &self.name,
             cluster: &self.config.cluster,
@@ -371,6 +401,13 @@ impl Replica {
                 replaying: self.repair.wants_replay(),
             },
             folding: self.folding_status(turn.now),
+            views: self.views.status(),
+            triggers: TriggersView { waiting, due, fired: counts.fired, failed: counts.fire_failed },
+            leases: LeasesView {
+                open: self.claims.len(),
+                granted: counts.leases_granted,
+                refused: counts.leases_refused,
+            },
             sent: counts.sent,
             received: counts.received,
         }

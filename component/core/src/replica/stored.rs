@@ -47,14 +47,14 @@ impl Replica {
             self.log.merge(frame.log);
             match frame.body {
                 // Shares are not logged, but a host may have stored some beside its checkpoint.
-                Body::Delta(_) | Body::Share(_) => self.join_writes(writes, turn),
+                Body::Delta(_) | Body::Share(_) | Body::Lease(_) => self.join_writes(writes, turn),
                 Body::Combined(Combined { members: _, tally, chunk: _ }) => {
                     self.join_writes(writes, turn);
                     self.join_tally(tally);
                 }
                 // Outdated leases, and frames that are not logged.
                 Body::Beat | Body::Wake | Body::Ask(_) | Body::Answer(_) | Body::Members(_) | Body::SnapshotDue => {}
-                Body::Link(_) | Body::Near(_) | Body::Probe(_) | Body::Handover(_) => {}
+                Body::Link(_) | Body::Near(_) | Body::Probe(_) | Body::Handover(_) | Body::Fire(..) => {}
             }
         }
         if end && self.has_opened_log() {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::rc::Rc;
 
 use super::Replica;
 use crate::api::{self, Call, Kind};
@@ -20,6 +21,7 @@ enum Scope {
     Keys(Vec<String>),
     /// Those whose names begin so.
     Prefix(String),
+    View(String),
     Members,
     /// All that was received.
     All,
@@ -37,7 +39,8 @@ impl Scope {
                 Kind::Keys(page) => Self::Prefix(page.prefix),
                 Kind::Values(page) => Self::Prefix(page.keys.prefix),
                 Kind::Members(_) => Self::Members,
-                Kind::Status | Kind::Snapshot => Self::All,
+                Kind::View { name, .. } => Self::View(name),
+                Kind::Status | Kind::Snapshot | Kind::Trigger(_) | Kind::Definitions(..) => Self::All,
                 Kind::Write { .. } | Kind::OpenApi => Self::Nothing,
             },
             Err(_) => Self::Nothing,
@@ -53,6 +56,8 @@ pub(super) struct Watches {
     by_name: BTreeMap<String, BTreeSet<u64>>,
     /// Those of other scopes.
     others: BTreeSet<u64>,
+    /// The views whose answers may have changed since the last look.
+    views: BTreeSet<Rc<str>>,
     /// The state as of the last look, and whether a repair was under way.
     seen: Option<(Digest, bool)>,
     members_at: Timestamp,
@@ -61,6 +66,12 @@ pub(super) struct Watches {
 impl Watches {
     pub fn is_empty(&self) -> bool {
         self.scopes.is_empty()
+    }
+
+    pub fn note_view(&mut self, name: &Rc<str>) {
+        if !self.others.is_empty() {
+            self.views.insert(Rc::clone(name));
+        }
     }
 
     fn add(&mut self, scope: Scope) -> u64 {
@@ -132,9 +143,12 @@ impl Replica {
         if is_time {
             self.watches.members_at = turn.now;
         }
-        found.extend(self.watches.others.iter().filter(|watch| match self.watches.scopes[watch] {
+        let views = std::mem::take(&mut self.watches.views);
+        found.extend(self.watches.others.iter().filter(|watch| match &self.watches.scopes[watch] {
+            Scope::View(name) => views.contains(&**name),
             Scope::Members => is_time,
-            Scope::All => is_another,
+            // A view that has caught up may be all that a read with `dayfly-after` has waited for.
+            Scope::All => is_another || !views.is_empty(),
             Scope::Keys(_) | Scope::Prefix(_) | Scope::Nothing => false,
         }));
         found.into_iter().collect()

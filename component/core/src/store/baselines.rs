@@ -147,7 +147,7 @@ impl Store {
         let later = entries.take_while(|entry| self.dot(*entry) > up_to);
         let mut totals = later.map(|entry| total::amount(leaf, self.payload(entry)));
         // A marker that is still on its way must not make a `gcounter` negative.
-        let can_continue = |newest| leaf == DataType::PnCounter || (0..=newest).contains(&total);
+        let can_continue = |newest| leaf != DataType::GCounter || (0..=newest).contains(&total);
         totals.next().is_some_and(can_continue) && totals.all(|older| older != 0)
     }
 }

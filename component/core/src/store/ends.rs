@@ -6,6 +6,7 @@ use crate::ids::clock::Stamp;
 use crate::ids::dot::WriterId;
 use crate::ids::intervals::DotSet;
 use crate::time::Timestamp;
+use crate::values::catalog::Catalog;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::{COUNTER_GRACE_MS, Expiry, is_of_counter, of_target, removal, target};
 
@@ -98,6 +99,11 @@ impl Store {
             ended.extend(self.baselines(&cell).map(|(entry, _)| entry));
             ended.extend(self.sums(&cell).map(|(entry, _)| entry));
             ended.extend(self.repeats(&cell).map(|(entry, _)| entry));
+            if leaf == DataType::BCounter {
+                ended.extend(
+                    self.find(&Catalog::Rights.cell(&cell.name)).into_iter().flat_map(|found| self.entries(found)),
+                );
+            }
             if let Some(found) = self.find(&cell) {
                 match leaf.is_set() {
                     true => ended.extend(self.entries_of_element(found, element)),

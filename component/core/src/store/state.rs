@@ -12,7 +12,7 @@ use super::repeats::Repeats;
 use super::retired::{Late, Retired};
 use super::sums::Sums;
 use super::table::{Entry, EntryView, Table};
-use super::touched::Touched;
+use super::touched::{Feed, Touched};
 use super::writers::Writers;
 use crate::ids::digest::Digest;
 use crate::ids::dot::{Dot, Seq, WriterId};
@@ -48,6 +48,8 @@ pub struct Store {
     /// So many milliseconds this replica's clock seems to be ahead: things end by that much later.
     pub(super) clock_ahead_ms: u64,
     pub(super) touched: Touched,
+    /// What views and triggers have yet to follow.
+    pub feed: Feed,
     /// How many entries are baselines: mostly none, and then reads do not look for any.
     pub(super) baseline_count: usize,
     pub(super) repeats: Repeats,
@@ -258,7 +260,7 @@ impl Store {
         name: &'a str,
         key_type: DataType,
     ) -> impl Iterator<Item = (&'a Cell, CellRef)> + 'a {
-        self.cells_from(&Cell::of_key(name, key_type))
+        self.cells_from(&Cell { leaf: DataType::ALL[0], ..Cell::of_key(name, key_type) })
             .take_while(move |(cell, _)| &*cell.name == name && cell.key_type == key_type)
     }
 
@@ -289,6 +291,13 @@ impl Store {
         let entries = state.entries.range(self.element_place(cell, begin), state.entries.end());
         let begins_so = |slot: &u32| state.cell.leaf.element(&self.table.get(*slot).payload).starts_with(begin);
         entries.take_while(begins_so).map(EntryRef)
+    }
+
+    /// The least element of a set's cell that is not less than this.
+    pub fn element_from(&self, cell: CellRef, least: &[u8]) -> Option<&[u8]> {
+        let state = &self.cells[cell.0 as usize];
+        let slot = state.entries.range(self.element_place(cell, least), state.entries.end()).next()?;
+        Some(state.cell.leaf.element(&self.table.get(slot).payload))
     }
 
     /// A writer's live entries from one sequence number to another.
@@ -389,6 +398,7 @@ impl Store {
             self.note_request(CellRef(cell), place, &payload);
         }
         let end = (leaf == DataType::Expiry).then(|| removal(&payload));
+        self.touch(cell, &payload);
         let slot = self.table.insert(Entry { payload, writer, cell, seq });
         self.fold_count += usize::from(leaf == DataType::Fold);
         self.baseline_count += usize::from(leaf == DataType::Baseline);
@@ -396,7 +406,6 @@ impl Store {
             self.unmet.insert(slot);
         }
         self.ends.extend(end.map(|at| (at, slot)));
-        self.touch(cell);
         self.cells[cell as usize].entries.insert_at(place, slot);
         self.writers.get_mut(writer).insert_live(Live::new(seq, slot), self.save_version);
     }
@@ -446,7 +455,7 @@ impl Store {
             self.note_fold(cell, &entry.payload);
         }
         self.text_bytes -= entry.payload.heap_bytes();
-        self.touch(cell);
+        self.touch(cell, &entry.payload);
         self.cells[cell as usize].entries.remove_at(place);
         let removed = self.writers.get_mut(writer).remove_live(seq, self.save_version);
         assert_eq!(removed.slot(writer), slot, "the orders by writer and by cell disagree");
@@ -530,7 +539,7 @@ impl Store {
 
     /// Whether the key of an absent cell has other cells: only a map can have several.
     fn has_other_cells(&self, cell: &Cell) -> bool {
-        cell.key_type == DataType::Map && self.has_key(&cell.name, cell.key_type)
+        cell.key_type.has_fields() && self.has_key(&cell.name, cell.key_type)
     }
 
     /// The index of a cell, which is added if it is new.

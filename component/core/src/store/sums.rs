@@ -119,7 +119,8 @@ impl Store {
     /// Sums, baselines and repeats for totals that are gone, of writers below a rank.
     pub fn leftovers(&self, until: Rank) -> impl Iterator<Item = Dot> + '_ {
         let cells = self.cells_from(&Cell::of_key("", DataType::ALL[0]));
-        let beside = cells.filter(|(cell, _)| !cell.has_value() && cell.leaf != DataType::Expiry);
+        let beside =
+            cells.filter(|(cell, _)| matches!(cell.leaf, DataType::Fold | DataType::Baseline | DataType::Repeat));
         beside.flat_map(|(_, found)| self.entries(found)).filter_map(move |entry| {
             let (cell, payload) = (self.cell_of(entry), self.payload(entry));
             let (leaf, writer) = match (cell.leaf, Fold::parse(payload)) {

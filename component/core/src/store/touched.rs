@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use super::state::Store;
+use crate::values::cell::{Cell, DataType};
 
 /// The most names that are noted; beyond that any key may have changed.
 const NAMES_MAX: usize = 10_000;
@@ -21,10 +22,34 @@ pub enum Names {
     All,
 }
 
+/// The changes that views and triggers have yet to follow.
+#[derive(Debug, Default)]
+pub struct Feed {
+    /// Whether changes of keys are wanted. Those of the catalogs always are.
+    pub has_keys: bool,
+    /// Each once.
+    pub changes: BTreeSet<Change>,
+}
+
+/// A cell that has gained or lost an entry.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Change {
+    /// It may be gone.
+    pub cell: Rc<Cell>,
+    /// In a set, the element; else empty.
+    pub element: Vec<u8>,
+}
+
 impl Store {
-    /// Notes that a key changed, by one of its cells.
+    /// Notes that a key changed, by one of its cells. The payload matters only in sets.
     #[inline]
-    pub(super) fn touch(&mut self, cell: u32) {
+    pub(super) fn touch(&mut self, cell: u32, payload: &[u8]) {
+        let changed = &self.cells[cell as usize].cell;
+        if changed.leaf == DataType::Catalog || (self.feed.has_keys && changed.leaf != DataType::Expiry) {
+            self.feed
+                .changes
+                .insert(Change { cell: Rc::clone(changed), element: changed.leaf.element(payload).to_vec() });
+        }
         if self.touched.0.is_some() {
             self.note_touched(cell);
         }

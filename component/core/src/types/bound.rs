@@ -26,16 +26,24 @@ impl Bound {
         let checked = json::check(text).map_err(|_| wrong("JSON, so a text stands in quotes: until=\"done\""))?;
         let bound = Json::read(checked, NESTING_MAX, 1 << 20)?;
         match (data_type, bound) {
-            (DataType::GCounter | DataType::PnCounter | DataType::MaxRegister | DataType::MinRegister, bound) => {
-                match bound {
-                    Json::Number(number) => Ok(Self::Number(number.to_owned())),
-                    _ => Err(wrong("a number")),
-                }
-            }
-            (DataType::GSet | DataType::OrSet | DataType::RwSet, Json::Array(elements)) => {
+            (
+                DataType::GCounter
+                | DataType::PnCounter
+                | DataType::BCounter
+                | DataType::LexCounter
+                | DataType::MaxRegister
+                | DataType::MinRegister,
+                bound,
+            ) => match bound {
+                Json::Number(number) => Ok(Self::Number(number.to_owned())),
+                _ => Err(wrong("a number")),
+            },
+            (DataType::GSet | DataType::OrSet | DataType::RwSet | DataType::TwoPSet, Json::Array(elements)) => {
                 Ok(Self::Elements(elements.iter().map(|element| element.canonical(number::canonical)).collect()))
             }
-            (DataType::GSet | DataType::OrSet | DataType::RwSet, _) => Err(wrong("an array of elements")),
+            (DataType::GSet | DataType::OrSet | DataType::RwSet | DataType::TwoPSet, _) => {
+                Err(wrong("an array of elements"))
+            }
             (DataType::EwFlag | DataType::DwFlag, bound @ Json::Bool(_)) => {
                 Ok(Self::Value(bound.canonical(number::canonical)))
             }
@@ -43,9 +51,19 @@ impl Bound {
             (DataType::LwwRegister | DataType::MvRegister | DataType::IVar, bound) => {
                 Ok(Self::Value(bound.canonical(number::canonical)))
             }
-            (DataType::Map | DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold, _) => {
-                Err(Refusal::BadRequest("a map has no bound to reach: watch it, and look at its fields".into()))
-            }
+            (
+                DataType::Map
+                | DataType::Pair
+                | DataType::Catalog
+                | DataType::Expiry
+                | DataType::Baseline
+                | DataType::Repeat
+                | DataType::Fold,
+                _,
+            ) => Err(Refusal::BadRequest(format!(
+                "a {} has no bound to reach: watch it, and look at its fields",
+                data_type.name()
+            ))),
         }
     }
 

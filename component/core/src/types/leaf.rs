@@ -5,7 +5,8 @@ use crate::refusal::Refusal;
 use crate::store::{CellRef, Store, Write};
 use crate::types::expiry::{self, Lasting};
 use crate::types::operation::Operation;
-use crate::types::{counter, extreme, flag, register, set};
+use crate::types::{counter, extreme, flag, register, rights, set};
+use crate::values::catalog::Catalog;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::target;
 
@@ -18,10 +19,20 @@ pub fn apply(
     stamp: Stamp,
 ) -> Result<(), Refusal> {
     let (operation, own) = operation.parts();
+    let allowed = match operation {
+        Operation::Add(elements) if cell.leaf == DataType::TwoPSet => {
+            Some(Operation::Add(set::never_removed(write.store(), cell, elements)))
+        }
+        _ => None,
+    };
+    let operation = allowed.as_ref().unwrap_or(operation);
     let (lasting, made) = (own.or(lasting), write.made());
     if write.store().has_counter_ended(cell, stamp.time()) {
         // Its removal is put off, and a new one begins.
         counter::delete(write, cell, None)?;
+        if cell.leaf == DataType::BCounter {
+            write.drop_cell(&Catalog::Rights.cell(&cell.name));
+        }
         write.remove_element(&cell.expiry(), &target(cell.leaf, &[]));
     }
     apply_plain(write, cell, operation, lasting.is_some(), stamp)?;
@@ -42,6 +53,12 @@ fn apply_plain(
 ) -> Result<(), Refusal> {
     match operation {
         Operation::Increment(by) => counter::add(write, cell, *by, 0),
+        Operation::Decrement(1..) if cell.leaf == DataType::BCounter => Err(Refusal::NoRights),
+        Operation::Spend(by, lease) => rights::spend(write, cell, *by, *lease),
+        Operation::Unlock => {
+            rights::unlock(write, &cell.name, stamp.time());
+            Ok(())
+        }
         Operation::Decrement(by) => counter::add(write, cell, 0, *by),
         Operation::Add(elements) => set::add(write, cell, elements, renews),
         Operation::Remove(elements) => set::remove(write, cell, elements),
@@ -51,7 +68,11 @@ fn apply_plain(
             _ => register::set(write, cell, value, stamp),
         },
         Operation::Flag(on) => flag::set(write, cell, *on),
-        Operation::Update(_) | Operation::RemoveFields(_) | Operation::Delete | Operation::Lasting(..) => {
+        Operation::Update(_)
+        | Operation::RemoveFields(_)
+        | Operation::Delete
+        | Operation::Lasting(..)
+        | Operation::Record(..) => {
             unreachable!("parsing lets these reach no plain type")
         }
     }
@@ -60,15 +81,17 @@ fn apply_plain(
 /// Removes what was observed of a cell.
 pub fn remove(write: &mut Write<'_>, cell: &Cell) -> Result<(), Refusal> {
     match cell.leaf {
-        DataType::GCounter | DataType::PnCounter => return counter::delete(write, cell, write.observed()),
+        leaf if leaf.is_counter() => return counter::delete(write, cell, write.observed()),
         // They outlive their counter if it was deleted while they were written.
         DataType::Baseline | DataType::Repeat => {
-            for leaf in [DataType::GCounter, DataType::PnCounter] {
+            for leaf in DataType::ALL.into_iter().filter(|leaf| leaf.is_counter()) {
                 counter::drop_obsolete_deductions(write, &Cell { leaf, ..cell.clone() });
             }
         }
         // A sum goes with the total that it is added to.
         DataType::Fold => {}
+        // It is no part of the map whose name it shares.
+        DataType::Catalog => {}
         _ => write.remove_cell(cell),
     }
     Ok(())
@@ -76,15 +99,8 @@ pub fn remove(write: &mut Write<'_>, cell: &Cell) -> Result<(), Refusal> {
 
 /// The value of a cell, if it is a number.
 pub fn number(store: &Store, cell: CellRef, leaf: DataType) -> Option<String> {
-    let may_be = matches!(
-        leaf,
-        DataType::GCounter
-            | DataType::PnCounter
-            | DataType::MaxRegister
-            | DataType::MinRegister
-            | DataType::LwwRegister
-            | DataType::IVar
-    );
+    let may_be = leaf.is_counter()
+        || matches!(leaf, DataType::MaxRegister | DataType::MinRegister | DataType::LwwRegister | DataType::IVar);
     let mut json = String::new();
     if may_be {
         read(store, cell, leaf, &mut json);
@@ -95,16 +111,24 @@ pub fn number(store: &Store, cell: CellRef, leaf: DataType) -> Option<String> {
 /// Appends the value of a cell to a JSON text.
 pub fn read(store: &Store, cell: CellRef, leaf: DataType, json: &mut String) {
     match leaf {
-        DataType::GCounter | DataType::PnCounter => counter::read(store, cell, json),
+        // A decrement may arrive before the increment that covers it.
+        DataType::BCounter => json.push_str(&store.count(cell).max(0).to_string()),
+        DataType::GCounter | DataType::PnCounter | DataType::LexCounter => counter::read(store, cell, json),
         DataType::GSet | DataType::OrSet => set::read(store, cell, json),
-        DataType::RwSet => set::read_remove_wins(store, cell, json),
+        DataType::RwSet | DataType::TwoPSet => set::read_remove_wins(store, cell, json),
         DataType::LwwRegister => register::read_last(store, cell, json),
         DataType::MvRegister => register::read_all(store, cell, json),
         DataType::IVar => register::read_first(store, cell, json),
         DataType::EwFlag => flag::read(store, cell, true, json),
         DataType::DwFlag => flag::read(store, cell, false, json),
         DataType::MaxRegister | DataType::MinRegister => extreme::read(store, cell, leaf, json),
-        DataType::Map | DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold => {
+        DataType::Map
+        | DataType::Pair
+        | DataType::Catalog
+        | DataType::Expiry
+        | DataType::Baseline
+        | DataType::Repeat
+        | DataType::Fold => {
             unreachable!("no cell of this type has a value")
         }
     }

@@ -43,28 +43,27 @@ pub fn apply(
         Operation::RemoveFields(fields) => {
             for field in fields {
                 let path: Vec<Rc<str>> = at.path.iter().cloned().chain([field.as_str().into()]).collect();
-                let cells: Vec<Cell> = under(write.store(), &at.name, path).map(|(cell, _)| cell.clone()).collect();
+                let cells: Vec<Cell> =
+                    under(write.store(), &at.name, at.key_type, path).map(|(cell, _)| cell.clone()).collect();
                 for cell in cells {
                     leaf::remove(write, &cell)?;
                 }
             }
         }
-        Operation::Increment(_)
-        | Operation::Decrement(_)
-        | Operation::Add(_)
-        | Operation::Remove(_)
-        | Operation::Set(_)
-        | Operation::Flag(_)
-        | Operation::Lasting(..)
-        | Operation::Delete => unreachable!("parsing lets these reach no map"),
+        _ => unreachable!("parsing lets these reach no map"),
     }
     Ok(())
 }
 
 /// The cells of a map under a path.
-fn under<'s>(store: &'s Store, name: &str, path: Vec<Rc<str>>) -> impl Iterator<Item = (&'s Cell, CellRef)> + use<'s> {
+fn under<'s>(
+    store: &'s Store,
+    name: &str,
+    key_type: DataType,
+    path: Vec<Rc<str>>,
+) -> impl Iterator<Item = (&'s Cell, CellRef)> + use<'s> {
     // The least leaf type makes this the lower end of the subtree's range.
-    let from = Cell { name: name.into(), key_type: DataType::Map, path, leaf: DataType::GCounter };
+    let from = Cell { name: name.into(), key_type, path, leaf: DataType::GCounter };
     let cells = store.cells_from(&from);
     cells.take_while(move |(cell, _)| {
         (&cell.name, cell.key_type) == (&from.name, from.key_type) && cell.is_under(&from.path)
@@ -85,8 +84,8 @@ struct Field {
 }
 
 /// Appends the tree; false if the map has no leaf.
-pub fn read(store: &Store, name: &str, json: &mut String) -> bool {
-    let tree = Tree::of(store, store.cells_of_key(name, DataType::Map));
+pub fn read(store: &Store, name: &str, key_type: DataType, json: &mut String) -> bool {
+    let tree = Tree::of(store, store.cells_of_key(name, key_type));
     let exists = !tree.fields.is_empty();
     if exists {
         tree.render(json);
@@ -98,10 +97,22 @@ pub fn read(store: &Store, name: &str, json: &mut String) -> bool {
 pub fn read_fields(store: &Store, name: &str, fields: &[String], json: &mut String) -> bool {
     let exists = store.has_key(name, DataType::Map);
     if exists {
-        let cells = fields.iter().flat_map(|field| under(store, name, vec![field.as_str().into()]));
+        let cells = fields.iter().flat_map(|field| under(store, name, DataType::Map, vec![field.as_str().into()]));
         Tree::of(store, cells).render(json);
     }
     exists
+}
+
+/// The values under one field, with their types.
+pub fn field(store: &Store, name: &str, key_type: DataType, field: &Rc<str>) -> Vec<(DataType, String)> {
+    let mut tree = Tree::of(store, under(store, name, key_type, vec![Rc::clone(field)]));
+    let Field { mut leaves, map } = tree.fields.remove(field).unwrap_or_default();
+    if !map.fields.is_empty() {
+        let mut json = String::new();
+        map.render(&mut json);
+        leaves.push((DataType::Map, json));
+    }
+    leaves
 }
 
 /// The fields of a map that hold a number, with their types and numbers, greatest first; of equal ones by name. `None`: there is no

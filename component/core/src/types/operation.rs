@@ -2,9 +2,11 @@
 
 use std::borrow::Cow;
 
+use crate::ids::dot::Dot;
 use crate::refusal::{Refusal, quoted};
 use crate::time::Timestamp;
 use crate::types::expiry::Lasting;
+use crate::values::catalog::Catalog;
 use crate::values::cell::{DataType, NAME_MAX_BYTES};
 use crate::values::json::{Json, Members};
 use crate::values::number;
@@ -18,8 +20,14 @@ pub const PAYLOAD_MAX_BYTES: usize = 64 * 1024;
 pub enum Operation {
     /// Counters.
     Increment(u64),
-    /// `pncounter`.
+    /// Counters that can fall.
     Decrement(u64),
+    /// `bcounter`: what a decrement becomes once the replica has the lease with this dot for it.
+    Spend(u64, Dot),
+    /// `bcounter`: frees the rights whose leases have ended.
+    Unlock,
+    /// Writes a record, which is JSON, into a catalog, or deletes it.
+    Record(Catalog, Option<String>),
     /// Sets: elements as canonical JSON, equal fractions in one form, each once.
     Add(Vec<String>),
     /// `orset`, `rwset`: the same.
@@ -72,7 +80,8 @@ impl Operation {
     /// What members have to understand that are sent it.
     pub fn formats(&self, data_type: DataType) -> Formats {
         match self {
-            Self::Lasting(..) => Formats::WITH_ENDS,
+            _ if data_type >= DataType::BCounter => Formats::WITH_PROGRAMS,
+            Self::Lasting(inner, _) => inner.formats(data_type).max(Formats::WITH_ENDS),
             Self::Update(fields) => {
                 let formats = fields.iter().map(|(_, data_type, operation)| operation.formats(*data_type));
                 formats.max().unwrap_or_default()
@@ -86,7 +95,10 @@ impl Operation {
     fn payload_bytes(&self) -> usize {
         match self {
             Self::Lasting(inner, _) => inner.payload_bytes(),
-            Self::Increment(_) | Self::Decrement(_) | Self::Flag(_) | Self::Delete => 0,
+            Self::Increment(_) | Self::Decrement(_) | Self::Spend(..) | Self::Unlock | Self::Flag(_) | Self::Delete => {
+                0
+            }
+            Self::Record(_, record) => record.as_ref().map_or(0, String::len),
             Self::Add(values) | Self::Remove(values) | Self::RemoveFields(values) => {
                 values.iter().map(String::len).sum()
             }
@@ -101,8 +113,8 @@ fn parse_one(data_type: DataType, mut members: Members<'_>, may_delete: bool) ->
     let operation = parse_plain(data_type, members, may_delete)?;
     let Some(lasting) = lasting else { return Ok(operation) };
     let leaves_nothing = match operation {
-        Operation::Remove(_) => data_type != DataType::RwSet,
-        Operation::RemoveFields(_) | Operation::Delete => true,
+        Operation::Remove(_) => !data_type.keeps_removals(),
+        Operation::RemoveFields(_) | Operation::Delete | Operation::Unlock => true,
         _ => false,
     };
     if leaves_nothing {
@@ -173,6 +185,8 @@ fn parse_plain(data_type: DataType, members: Members<'_>, may_delete: bool) -> R
             Json::Number(number) => Ok(Operation::Set(number.to_owned())),
             _ => Err(Refusal::BadValue(format!("set of a {} takes a number", data_type.name()))),
         },
+        (Argument::True, "unlock") => must_be_true(&argument, &name).map(|()| Operation::Unlock),
+        (Argument::Field, _) => fields(Json::Object(vec![(name, argument)])).map(Operation::Update),
         (Argument::True, _) => must_be_true(&argument, &name).map(|()| Operation::Flag(name == "enable")),
         (Argument::Fields, _) => fields(argument).map(Operation::Update),
         (Argument::FieldNames, _) => field_names(argument).map(Operation::RemoveFields),
@@ -187,43 +201,48 @@ pub(crate) enum Argument {
     Value,
     Number,
     True,
+    Field,
     Fields,
     FieldNames,
 }
 
 /// The operations of a type.
 pub(crate) fn operations_of(data_type: DataType) -> &'static [(&'static str, Argument)] {
-    use Argument::{Amount, Elements, FieldNames, Fields, Number, True, Value};
+    use Argument::{Amount, Elements, Field, FieldNames, Fields, Number, True, Value};
     match data_type {
         DataType::GCounter => &[("increment", Amount)],
-        DataType::PnCounter => &[("increment", Amount), ("decrement", Amount)],
+        DataType::BCounter => &[("increment", Amount), ("decrement", Amount), ("unlock", True)],
+        DataType::Pair => &[("fst", Field), ("snd", Field)],
+        DataType::PnCounter | DataType::LexCounter => &[("increment", Amount), ("decrement", Amount)],
         DataType::GSet => &[("add", Elements)],
-        DataType::OrSet | DataType::RwSet => &[("add", Elements), ("remove", Elements)],
+        DataType::OrSet | DataType::RwSet | DataType::TwoPSet => &[("add", Elements), ("remove", Elements)],
         DataType::LwwRegister | DataType::MvRegister | DataType::IVar => &[("set", Value)],
         DataType::MaxRegister | DataType::MinRegister => &[("set", Number)],
         DataType::EwFlag | DataType::DwFlag => &[("enable", True), ("disable", True)],
         DataType::Map => &[("update", Fields), ("remove", FieldNames)],
-        DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold => &[],
+        DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold | DataType::Catalog => &[],
     }
 }
 
 /// The names of all operations; `delete` is one in batches alone.
-const OPERATIONS: [&str; 9] =
-    ["increment", "decrement", "add", "remove", "set", "enable", "disable", "update", "delete"];
+const OPERATIONS: [&str; 12] =
+    ["increment", "decrement", "add", "remove", "set", "enable", "disable", "update", "unlock", "fst", "snd", "delete"];
 
 fn example(data_type: DataType) -> &'static str {
     match data_type {
         DataType::GCounter => r#"{"increment": 1}"#,
-        DataType::PnCounter => r#"{"increment": 1} or {"decrement": 1}"#,
+        DataType::Pair => r#"{"fst": {"type": "gcounter", "increment": 1}}, or the same with snd"#,
+        DataType::PnCounter | DataType::BCounter | DataType::LexCounter => r#"{"increment": 1} or {"decrement": 1}"#,
         DataType::GSet => r#"{"add": ["x"]}"#,
-        DataType::OrSet | DataType::RwSet => r#"{"add": ["x"]} or {"remove": ["x"]}"#,
+        DataType::OrSet | DataType::RwSet | DataType::TwoPSet => r#"{"add": ["x"]} or {"remove": ["x"]}"#,
         DataType::LwwRegister
         | DataType::MvRegister
         | DataType::IVar
         | DataType::Expiry
         | DataType::Baseline
         | DataType::Repeat
-        | DataType::Fold => r#"{"set": "any JSON value"}"#,
+        | DataType::Fold
+        | DataType::Catalog => r#"{"set": "any JSON value"}"#,
         DataType::EwFlag | DataType::DwFlag => r#"{"enable": true} or {"disable": true}"#,
         DataType::MaxRegister | DataType::MinRegister => r#"{"set": 7}"#,
         DataType::Map => r#"{"update": {"field": {"type": "gcounter", "increment": 1}}} or {"remove": ["field"]}"#,
@@ -295,7 +314,34 @@ fn fields(argument: Json<'_>) -> Result<Vec<(String, DataType, Operation)>, Refu
 /// What a field's object says.
 fn typed(mut members: Members<'_>) -> Result<(DataType, Operation), Refusal> {
     let data_type = take_type(&mut members)?;
+    if !data_type.can_be_field() {
+        return Err(Refusal::BadValue(format!("a {} cannot be a field: give it a key of its own", data_type.name())));
+    }
     Ok((data_type, parse_one(data_type, members, false)?))
+}
+
+/// An item of a batch: exactly `type`, `key` and one operation.
+pub fn keyed(item: Json<'_>) -> Result<(String, DataType, Operation), Refusal> {
+    let Json::Object(mut members) = item else {
+        return Err(Refusal::BadRequest("it must be an object with type, key and exactly one operation".into()));
+    };
+    let (name, data_type) = take_key(&mut members)?;
+    Ok((name, data_type, Operation::parse(data_type, members, true)?))
+}
+
+/// Takes the members `type` and `key` out of an object.
+pub fn take_key(members: &mut Members<'_>) -> Result<(String, DataType), Refusal> {
+    let data_type = take_type(members)?;
+    let name = take_text(members, "key")?.into_owned();
+    check_name(&name).map(|()| (name, data_type))
+}
+
+/// Refuses a key's name that is out of bounds.
+pub fn check_name(name: &str) -> Result<(), Refusal> {
+    if (1..=NAME_MAX_BYTES).contains(&name.len()) {
+        return Ok(());
+    }
+    Err(Refusal::BadKey(format!("a key takes 1 to {NAME_MAX_BYTES} bytes, not {}", name.len())))
 }
 
 /// Takes the member `type` out of an object.
@@ -354,7 +400,7 @@ mod tests {
             DataType::GCounter => &["increment"],
             DataType::PnCounter => &["increment", "decrement"],
             DataType::GSet => &["add"],
-            DataType::OrSet | DataType::RwSet => &["add", "remove"],
+            DataType::OrSet | DataType::RwSet | DataType::TwoPSet => &["add", "remove"],
             DataType::LwwRegister
             | DataType::MvRegister
             | DataType::MaxRegister

@@ -1,5 +1,5 @@
 //! Sets: an entry an element. Add-wins is the optimised OR-set of Bieniusa et al., *An optimized conflict-free replicated
-//! set* (2012); remove-wins keeps the removals as entries of their own.
+//! set* (2012); remove-wins keeps the removals as entries of their own, and in a two-phase set no addition replaces them.
 
 use std::iter;
 
@@ -18,7 +18,7 @@ pub fn add(write: &mut Write<'_>, cell: &Cell, elements: &[String], renews: bool
     for element in elements {
         match cell.leaf {
             DataType::GSet if !renews && !observed(write.store(), cell, element).is_empty() => {}
-            DataType::RwSet => state(write, cell, element, ADDED)?,
+            DataType::RwSet | DataType::TwoPSet => state(write, cell, element, ADDED)?,
             _ => write.replace(cell, element.as_bytes())?,
         }
     }
@@ -32,7 +32,7 @@ pub fn remove(write: &mut Write<'_>, cell: &Cell, elements: &[String]) -> Result
         let rounded = rounded.filter(|rounded| rounded != element && holds(write.store(), cell, rounded));
         for element in iter::once(element).chain(&rounded) {
             match cell.leaf {
-                DataType::RwSet => state(write, cell, element, REMOVED)?,
+                DataType::RwSet | DataType::TwoPSet => state(write, cell, element, REMOVED)?,
                 _ => write.remove_element(cell, element.as_bytes()),
             }
         }
@@ -82,7 +82,14 @@ fn observed(store: &Store, cell: &Cell, element: &str) -> Vec<EntryRef> {
 /// Whether a set has an element (canonical JSON).
 pub fn has(store: &Store, cell: CellRef, leaf: DataType, element: &str) -> bool {
     let mut found = store.entries_of_element(cell, element.as_bytes()).peekable();
-    found.peek().is_some() && (leaf != DataType::RwSet || found.all(|entry| store.payload(entry)[0] == ADDED))
+    found.peek().is_some() && (!leaf.keeps_removals() || found.all(|entry| store.payload(entry)[0] == ADDED))
+}
+
+/// Those of these elements that a two-phase set may still take.
+pub fn never_removed(store: &Store, cell: &Cell, elements: &[String]) -> Vec<String> {
+    let is_kept =
+        |element: &&String| observed(store, cell, element).iter().all(|entry| store.payload(*entry)[0] == ADDED);
+    elements.iter().filter(is_kept).cloned().collect()
 }
 
 /// Whether an element was added. (JSON never begins with the byte that marks a removal.)

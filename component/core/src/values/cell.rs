@@ -42,11 +42,21 @@ pub enum DataType {
     Repeat = 16,
     /// What folding writes. No type of the API (see `values/payload/fold.rs`).
     Fold = 17,
+    /// Counter that never falls below zero.
+    BCounter = 18,
+    /// Counter of lexicographic pairs. Here a `pncounter` is one too: of each writer the total with the greatest dot counts.
+    LexCounter = 19,
+    /// Set in which a removal is final.
+    TwoPSet = 20,
+    /// Two values: a map with the fields `fst` and `snd`.
+    Pair = 21,
+    /// Views, triggers and rights. No type of the API (see `values/catalog.rs`).
+    Catalog = 22,
 }
 
 impl DataType {
     /// All types of the API, in the order of their numbers.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 17] = [
         Self::GCounter,
         Self::PnCounter,
         Self::GSet,
@@ -60,7 +70,14 @@ impl DataType {
         Self::MinRegister,
         Self::Map,
         Self::IVar,
+        Self::BCounter,
+        Self::LexCounter,
+        Self::TwoPSet,
+        Self::Pair,
     ];
+
+    /// The types of metadata.
+    const HIDDEN: [Self; 5] = [Self::Expiry, Self::Baseline, Self::Repeat, Self::Fold, Self::Catalog];
 
     /// The type's name in the HTTP API.
     pub fn name(self) -> &'static str {
@@ -82,6 +99,11 @@ impl DataType {
             Self::Baseline => "baseline",
             Self::Repeat => "repeat",
             Self::Fold => "fold",
+            Self::BCounter => "bcounter",
+            Self::LexCounter => "lexcounter",
+            Self::TwoPSet => "twopset",
+            Self::Pair => "pair",
+            Self::Catalog => "catalog",
         }
     }
 
@@ -92,15 +114,32 @@ impl DataType {
 
     /// The type of this number on the wire.
     pub fn from_number(number: u8) -> Option<Self> {
-        Self::ALL
-            .into_iter()
-            .chain([Self::Expiry, Self::Baseline, Self::Repeat, Self::Fold])
-            .find(|data_type| *data_type as u8 == number)
+        Self::ALL.into_iter().chain(Self::HIDDEN).find(|data_type| *data_type as u8 == number)
     }
 
     /// Whether of each writer's entries in a cell only the newest counts, which its own next write replaces.
     pub fn is_counter(self) -> bool {
-        matches!(self, Self::GCounter | Self::PnCounter)
+        matches!(self, Self::GCounter | Self::PnCounter | Self::BCounter | Self::LexCounter)
+    }
+
+    /// Whether it is no type of the API.
+    pub fn is_hidden(self) -> bool {
+        Self::HIDDEN.contains(&self)
+    }
+
+    /// Whether a key of this type has a cell for each of its fields.
+    pub fn has_fields(self) -> bool {
+        matches!(self, Self::Map | Self::Pair)
+    }
+
+    /// Whether a field may have this type.
+    pub fn can_be_field(self) -> bool {
+        !matches!(self, Self::BCounter | Self::Pair)
+    }
+
+    /// Whether it is a set whose removals are entries.
+    pub fn keeps_removals(self) -> bool {
+        matches!(self, Self::RwSet | Self::TwoPSet)
     }
 
     /// Whether an entry begins with the time of a hybrid logical clock.
@@ -110,7 +149,7 @@ impl DataType {
 
     /// Whether a cell's entries are elements.
     pub fn is_set(self) -> bool {
-        matches!(self, Self::GSet | Self::OrSet | Self::RwSet | Self::Expiry)
+        matches!(self, Self::GSet | Self::OrSet | Self::RwSet | Self::TwoPSet | Self::Expiry)
     }
 
     /// The part of a payload by which a cell's entries are ordered and found: the element of a set; nothing for others,
@@ -119,27 +158,18 @@ impl DataType {
         match self {
             Self::GSet | Self::OrSet => payload,
             // The first byte tells whether it was added or removed.
-            Self::RwSet => &payload[1..],
+            Self::RwSet | Self::TwoPSet => &payload[1..],
             Self::Expiry => &payload[EXPIRY_TARGET..],
-            Self::GCounter
-            | Self::PnCounter
-            | Self::LwwRegister
-            | Self::MvRegister
-            | Self::EwFlag
-            | Self::DwFlag
-            | Self::MaxRegister
-            | Self::MinRegister
-            | Self::Map
-            | Self::IVar
-            | Self::Baseline
-            | Self::Repeat
-            | Self::Fold => &[],
+            _ => &[],
         }
     }
 }
 
 /// Where in the payload of an expiry it is said what ends; before that stand a clock and a time.
 pub const EXPIRY_TARGET: usize = 14;
+
+/// See [`Cell::type_number`].
+pub const IN_PAIR: u8 = 0x80;
 
 /// The longest name of a key or of a map's field, in bytes; the shortest is 1.
 pub const NAME_MAX_BYTES: usize = 1024;
@@ -153,8 +183,8 @@ pub const PATH_MAX_BYTES: usize = 2048;
 ///
 /// The order, by name first, makes a key, a map's subtree and all keys with a prefix contiguous ranges.
 ///
-/// Invariant: the path is empty exactly if `key_type` is not `Map`, and then `leaf` is `key_type` or no type of the API; a leaf
-/// is never `Map`, and a `key_type` is always a type of the API.
+/// Invariant: the path is empty exactly if `key_type` has no fields, and then `leaf` is `key_type` or no type of the API; a leaf
+/// never has fields, and a `key_type` is always a type of the API.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cell {
     /// The key's name.
@@ -177,8 +207,10 @@ impl Cell {
     pub fn is_valid(&self) -> bool {
         let is_name = |name: &str| (1..=NAME_MAX_BYTES).contains(&name.len());
         let form = match self.key_type {
-            DataType::Map => !self.path.is_empty() && self.leaf != DataType::Map,
-            DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold => false,
+            DataType::Map | DataType::Pair => {
+                !self.path.is_empty() && self.leaf != DataType::Map && self.leaf.can_be_field()
+            }
+            hidden if hidden.is_hidden() => false,
             plain if matches!(self.leaf, DataType::Baseline | DataType::Repeat | DataType::Fold) => {
                 self.path.is_empty() && plain.is_counter()
             }
@@ -212,7 +244,7 @@ impl Cell {
 
     /// Whether it holds values, and not metadata of another cell.
     pub fn has_value(&self) -> bool {
-        !matches!(self.leaf, DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold)
+        !self.leaf.is_hidden()
     }
 
     /// Whether the cell is a leaf of the map field with this path, whatever the field's type.
@@ -224,7 +256,12 @@ impl Cell {
     pub fn hash(&self) -> u32 {
         let texts = [&self.name].into_iter().chain(&self.path).map(|text| text.as_bytes());
         // The lower half is as good as the whole.
-        hash(texts.chain([&[self.leaf as u8][..]])) as u32
+        hash(texts.chain([&[self.type_number()][..]])) as u32
+    }
+
+    /// The number of its leaf's type, marked if it is in a pair: a map of the same name may have the same path.
+    pub fn type_number(&self) -> u8 {
+        self.leaf as u8 | if self.key_type == DataType::Pair { IN_PAIR } else { 0 }
     }
 
     /// Bytes that the cell takes on the heap and on the wire, roughly.

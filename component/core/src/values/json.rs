@@ -46,6 +46,24 @@ pub fn elements(array: &RawValue) -> Option<Vec<&RawValue>> {
     serde_json::from_str(array.get()).ok()
 }
 
+/// The member of an object, or the element of an array, whose grammar was checked.
+pub fn member<'j>(value: &'j str, name: &str) -> Option<&'j str> {
+    let found = match value.as_bytes().first()? {
+        b'[' => *serde_json::from_str::<Vec<&RawValue>>(value).ok()?.get(name.parse::<usize>().ok()?)?,
+        b'{' => {
+            let Parts(parts) = serde_json::from_str(value).ok()?;
+            parts.into_iter().find(|(known, _)| unescaped(known.get()).is_ok_and(|known| known == name))?.1
+        }
+        _ => return None,
+    };
+    Some(found.get())
+}
+
+/// A text as JSON.
+pub fn text(content: &str) -> String {
+    serde_json::to_string(content).expect("every text can be JSON")
+}
+
 /// Reads a text whose depth and length are known to be bounded.
 pub fn read(text: &str) -> Result<Json<'_>, Refusal> {
     Json::read(check(text)?, usize::MAX, usize::MAX)
@@ -138,11 +156,11 @@ impl<'j> Json<'j> {
 }
 
 fn write_text(content: &str, text: &mut String) {
-    text.push_str(&serde_json::to_string(content).expect("every text can be JSON"));
+    text.push_str(&self::text(content));
 }
 
 /// The content of a text whose grammar was checked.
-fn unescaped(json: &str) -> Result<Cow<'_, str>, Refusal> {
+pub fn unescaped(json: &str) -> Result<Cow<'_, str>, Refusal> {
     if !json.contains('\\') {
         return Ok(Cow::Borrowed(&json[1..json.len() - 1]));
     }

@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use serde_json::Number;
 
@@ -62,8 +63,8 @@ pub fn compare_values(a: &str, b: &str) -> Ordering {
 }
 
 /// A number as 0.DIGITS × 10^point.
-#[derive(Debug, PartialEq, Eq)]
-struct Decimal {
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Decimal {
     negative: bool,
     /// Without zeros at either end; empty for zero.
     digits: String,
@@ -71,7 +72,37 @@ struct Decimal {
     point: i64,
 }
 
+impl Ord for Decimal {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.compare(other).then(other.negative.cmp(&self.negative))
+    }
+}
+
+impl PartialOrd for Decimal {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
 impl Decimal {
+    /// `None`: this JSON value is no number. Zero has no sign.
+    pub fn of_json(value: &str) -> Option<Self> {
+        let number =
+            value.starts_with(|first: char| first == '-' || first.is_ascii_digit()).then(|| Self::of(value))?;
+        Some(Self { negative: number.negative && !number.digits.is_empty(), ..number })
+    }
+
+    /// The whole part and the first so many places after the point, each with the sign. `None`: the former has more than `digits`.
+    pub fn split(&self, digits: i64, places: i64) -> Option<[i128; 2]> {
+        let digit = |at: i64| {
+            usize::try_from(at).ok().and_then(|at| self.digits.as_bytes().get(at)).map_or(0, |digit| digit - b'0')
+        };
+        let value = |range: Range<i64>| range.fold(0, |value, at| value * 10 + i128::from(digit(at)));
+        let sign = if self.negative { -1 } else { 1 };
+        (self.point <= digits)
+            .then(|| [0..self.point, self.point..self.point + places].map(|range| sign * value(range)))
+    }
+
     fn of(text: &str) -> Self {
         let (negative, text) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
         let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));

@@ -8,7 +8,7 @@ use crate::ids::digest::Digest;
 use crate::ids::dot::{Era, WriterId};
 use crate::ids::intervals::Intervals;
 use crate::structures::codec::{CodecError, Reader, Writer};
-use crate::values::cell::{Cell, DataType};
+use crate::values::cell::Cell;
 use crate::wire::chunk::{
     Chunk, ChunkEntries, ChunkEntry, ChunkPart, Payloads, all_different, read_cell, read_intervals, write_cell,
     write_intervals,
@@ -351,9 +351,8 @@ fn brother<'a>(last: Option<&Cell>, cell: &'a Cell) -> Option<&'a str> {
     let last = last?;
     let (field, path) = cell.path.split_last()?;
     let (_, last_path) = last.path.split_last()?;
-    let is_alike = cell.key_type == DataType::Map
-        && (&last.name, last.key_type, last.leaf) == (&cell.name, cell.key_type, cell.leaf)
-        && last_path == path;
+    let is_alike =
+        (&last.name, last.key_type, last.leaf) == (&cell.name, cell.key_type, cell.leaf) && last_path == path;
     is_alike.then_some(&**field)
 }
 
@@ -473,6 +472,7 @@ mod tests {
     use super::*;
     use crate::ids::dot::Era;
     use crate::store::{Range, Store, Write};
+    use crate::values::cell::DataType;
 
     const ERA: Era = Era(60_000);
 

@@ -381,15 +381,15 @@ const FOLD: u8 = 0x20;
 /// Appends a cell.
 pub fn write_cell(out: &mut Writer, cell: &Cell) {
     let mark = match cell.leaf {
-        DataType::Expiry if cell.key_type != DataType::Map => EXPIRY,
-        DataType::Baseline if cell.key_type != DataType::Map => BASELINE,
-        DataType::Repeat if cell.key_type != DataType::Map => REPEAT,
-        DataType::Fold if cell.key_type != DataType::Map => FOLD,
+        DataType::Expiry if !cell.key_type.has_fields() => EXPIRY,
+        DataType::Baseline if !cell.key_type.has_fields() => BASELINE,
+        DataType::Repeat if !cell.key_type.has_fields() => REPEAT,
+        DataType::Fold if !cell.key_type.has_fields() => FOLD,
         _ => 0,
     };
     out.byte(cell.key_type as u8 | mark);
     out.text(&cell.name);
-    if cell.key_type == DataType::Map {
+    if cell.key_type.has_fields() {
         out.number(cell.path.len() as u64);
         cell.path.iter().for_each(|field| out.text(field));
         out.byte(cell.leaf as u8);
@@ -418,14 +418,14 @@ pub fn read_cell(reader: &mut Reader<'_>) -> Result<Cell, CodecError> {
     let name: Rc<str> = reader.text()?.into();
     let mut leaf = match number & (EXPIRY | BASELINE | FOLD) {
         0 => key_type,
-        EXPIRY if key_type != DataType::Map => DataType::Expiry,
-        BASELINE if key_type != DataType::Map => DataType::Baseline,
-        FOLD if key_type != DataType::Map => DataType::Fold,
-        REPEAT if key_type != DataType::Map => DataType::Repeat,
+        EXPIRY if !key_type.has_fields() => DataType::Expiry,
+        BASELINE if !key_type.has_fields() => DataType::Baseline,
+        FOLD if !key_type.has_fields() => DataType::Fold,
+        REPEAT if !key_type.has_fields() => DataType::Repeat,
         _ => return Err(CodecError::Broken("a cell")),
     };
     let mut path = Vec::new();
-    if key_type == DataType::Map {
+    if key_type.has_fields() {
         let fields = reader.small()? as usize;
         if fields > PATH_MAX_FIELDS {
             return Err(CodecError::Broken("a path is too long"));

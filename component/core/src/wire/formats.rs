@@ -1,7 +1,7 @@
 //! Which formats a replica understands.
 //!
 //! Replicas of the first version drop a frame that holds anything unknown to them, even a field of a record; the text that names a
-//! member's host they pass on as it is. So that text tells it: `native+4`. Who says nothing there understands the first version's.
+//! member's host they pass on as it is. So that text tells it: `native+5`. Who says nothing there understands the first version's.
 
 /// The formats of a version. Each has those of the versions before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,13 +20,22 @@ impl Formats {
     /// Folding, writer ids that are handed on, and abridged tokens.
     pub const WITH_FOLDING: Self = Self(4);
 
+    /// Views, triggers, and the types `bcounter`, `lexcounter`, `twopset` and `pair`.
+    pub const WITH_PROGRAMS: Self = Self(5);
     /// Those of this version.
-    pub const OWN: Self = Self::WITH_FOLDING;
+    pub const OWN: Self = Self::WITH_PROGRAMS;
 
     /// The text of a host whose replica understands these. Where there is no room it says nothing.
-    pub fn told_with(self, host: &str) -> String {
-        let told = format!("{host}+{}", self.0);
+    /// A leading zero, which earlier versions read past, says that the replica holds folding back.
+    pub fn told_with(self, host: &str, holds_folding: bool) -> String {
+        let told = format!("{host}+{}{}", if holds_folding { "0" } else { "" }, self.0);
         if told.len() <= HOST_MAX_BYTES { told } else { host.to_owned() }
+    }
+
+    /// Whether the replica that tells this text lets the cluster fold.
+    pub fn lets_fold(told: &str) -> bool {
+        let (host, formats) = Self::of_host(told);
+        formats >= Self::WITH_FOLDING && !told[host.len()..].starts_with("+0")
     }
 
     /// The host, and what its replica understands, by the text that [`Self::told_with`] made.

@@ -73,17 +73,22 @@ pub enum Body {
     Link(OverlayDelta),
     /// A response to a short request for repair.
     Near(Near),
-    /// To the sender's own inbox, with a random number: once it is back, all that was confirmed before has been received.
+    /// To the sender's own inbox, with a random number: once it is back, all that was confirmed before has been received. A peer answers
+    /// it with a beat.
     Probe(u64),
     /// To one replica: a writer id that it may use.
     Handover(Handover),
+    /// To everyone: leases on the rights of bounded counters. Receivers ignore the root.
+    Lease(Chunk),
+    /// To whichever replica the broker picks: the trigger with this name and id has reached its bound.
+    Fire(String, u64),
 }
 
 impl Body {
     /// How many live entries it brings.
     pub fn entry_count(&self) -> usize {
         match self {
-            Self::Delta(chunk) | Self::Share(chunk) => chunk.entry_count(),
+            Self::Delta(chunk) | Self::Share(chunk) | Self::Lease(chunk) => chunk.entry_count(),
             Self::Combined(combined) => combined.tally.entry_count() + combined.chunk.entry_count(),
             Self::Answer(answer) => answer.chunk.entry_count(),
             Self::Link(link) => link.chunk.entry_count(),
@@ -94,7 +99,8 @@ impl Body {
             | Self::Members(_)
             | Self::SnapshotDue
             | Self::Probe(_)
-            | Self::Handover(_) => 0,
+            | Self::Handover(_)
+            | Self::Fire(..) => 0,
         }
     }
 }
@@ -155,10 +161,13 @@ impl Frame {
     pub fn encode(&self, cluster: &str) -> Vec<u8> {
         let mut out = self.begin(cluster);
         match &self.body {
-            Body::Delta(chunk) | Body::Share(chunk) | Body::Answer(Answer { chunk, .. }) => chunk.write(&mut out),
+            Body::Delta(chunk) | Body::Share(chunk) | Body::Lease(chunk) | Body::Answer(Answer { chunk, .. }) => {
+                chunk.write(&mut out)
+            }
             Body::Combined(combined) => combined.write_chunk(self.era, &mut out),
             Body::Beat | Body::Wake | Body::Ask(_) | Body::Members(_) => {}
-            Body::SnapshotDue | Body::Link(_) | Body::Near(_) | Body::Probe(_) | Body::Handover(_) => {}
+            Body::SnapshotDue | Body::Link(_) | Body::Near(_) | Body::Probe(_) | Body::Handover(_) | Body::Fire(..) => {
+            }
         }
         out.into_bytes()
     }
@@ -204,6 +213,12 @@ impl Frame {
                 out.byte(12);
                 handover.write(&mut out);
             }
+            Body::Lease(_) => out.byte(13),
+            Body::Fire(name, id) => {
+                out.byte(14);
+                out.text(name);
+                out.number(*id);
+            }
             Body::Link(link) => {
                 out.byte(9);
                 link.write(self.era, &mut out);
@@ -222,10 +237,12 @@ impl Frame {
         match &mut frame.body {
             Body::Delta(chunk)
             | Body::Share(chunk)
+            | Body::Lease(chunk)
             | Body::Answer(Answer { chunk, .. })
             | Body::Combined(Combined { chunk, .. }) => *chunk = writes.into_chunk(),
             Body::Beat | Body::Wake | Body::Ask(_) | Body::Members(_) => {}
-            Body::SnapshotDue | Body::Link(_) | Body::Near(_) | Body::Probe(_) | Body::Handover(_) => {}
+            Body::SnapshotDue | Body::Link(_) | Body::Near(_) | Body::Probe(_) | Body::Handover(_) | Body::Fire(..) => {
+            }
         }
         Ok(frame)
     }
@@ -261,13 +278,19 @@ impl Frame {
             10 => Body::Near(Near::read(era, &mut reader)?),
             11 => Body::Probe(reader.number()?),
             12 => Body::Handover(Handover::read(&mut reader)?),
+            13 => Body::Lease(Chunk::default()),
+            14 => Body::Fire(reader.text()?.to_owned(), reader.number()?),
             _ => return Err(CodecError::Broken("the kind of a frame").into()),
         };
         let writes = match &body {
-            Body::Delta(_) | Body::Share(_) | Body::Answer(_) => Writes::of_chunk(reader.take(reader.len())?)?,
+            Body::Delta(_) | Body::Share(_) | Body::Lease(_) | Body::Answer(_) => {
+                Writes::of_chunk(reader.take(reader.len())?)?
+            }
             Body::Combined(_) if !reader.is_empty() => Writes::of_brief(era, &mut reader)?,
             Body::Combined(_) | Body::Link(_) | Body::Near(_) | Body::Probe(_) | Body::Handover(_) => Writes::none(),
-            Body::Beat | Body::Wake | Body::Ask(_) | Body::Members(_) | Body::SnapshotDue => Writes::none(),
+            Body::Beat | Body::Wake | Body::Ask(_) | Body::Members(_) | Body::SnapshotDue | Body::Fire(..) => {
+                Writes::none()
+            }
         };
         reader.end()?;
         Ok((Self { era, sender, complete, root, log, body }, writes))

@@ -353,7 +353,7 @@ impl Group {
         });
         bits.end()?;
         // Only a `pncounter` has negative totals.
-        let can_be = |count: &Count| count.total >= 0 || cells[usize::from(count.cell)].leaf == DataType::PnCounter;
+        let can_be = |count: &Count| count.total >= 0 || cells[usize::from(count.cell)].leaf != DataType::GCounter;
         let is_right = end <= 1 << head_bits
             && dots <= u16::MAX.into()
             && are_within

@@ -68,7 +68,7 @@ impl Store {
         state.held += 1;
         state.total += total;
         self.held_count += 1;
-        self.touch(cell);
+        self.touch(cell, &[]);
         self.root.add(self.writers.get(writer).digest());
         joined.dots += last;
         joined.added += 1;
@@ -142,7 +142,7 @@ impl Store {
         self.text_bytes -= entry.payload.heap_bytes();
         (entry.payload, entry.seq) = (new.payload.into(), new.seq);
         self.text_bytes += entry.payload.heap_bytes();
-        self.touch(cell);
+        self.touch(cell, &[]);
         true
     }
 
@@ -156,7 +156,7 @@ impl Store {
     ) {
         let (dots, counted, root) = all.end();
         self.cells[cell as usize].total += i128::from(counted);
-        self.touch(cell);
+        self.touch(cell, &[]);
         self.root.add(root);
         joined.replace(count, dots);
     }

@@ -65,12 +65,10 @@ pub fn of_target(target: &[u8]) -> Option<(DataType, &[u8])> {
 /// Whether a payload is of this form; `check_element` checks the element of a set.
 pub fn check(payload: &[u8], check_element: impl FnOnce(&[u8]) -> Result<(), CodecError>) -> Result<(), CodecError> {
     match payload.get(EXPIRY_TARGET..).and_then(of_target) {
-        Some((DataType::Map | DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold, _)) | None => {
-            Err(CodecError::Broken("what ends"))
-        }
+        Some((leaf, _)) if leaf.has_fields() || leaf.is_hidden() => Err(CodecError::Broken("what ends")),
         Some((leaf, element)) if leaf.is_set() => check_element(element),
         Some((_, [])) => Ok(()),
-        Some(_) => Err(CodecError::Broken("what ends")),
+        _ => Err(CodecError::Broken("what ends")),
     }
 }
 

@@ -10,9 +10,11 @@ use crate::values::cell::DataType;
 /// Refuses a payload that is not of its type's form, so that reading never meets one.
 pub fn check(leaf: DataType, payload: &[u8]) -> Result<(), CodecError> {
     match leaf {
-        DataType::GCounter | DataType::PnCounter => total::check(leaf, payload),
-        DataType::GSet | DataType::OrSet | DataType::MvRegister => check_json(payload),
-        DataType::RwSet => match payload.split_first() {
+        DataType::GCounter | DataType::PnCounter | DataType::BCounter | DataType::LexCounter => {
+            total::check(leaf, payload)
+        }
+        DataType::GSet | DataType::OrSet | DataType::MvRegister | DataType::Catalog => check_json(payload),
+        DataType::RwSet | DataType::TwoPSet => match payload.split_first() {
             Some((0 | 1, element)) => check_json(element),
             _ => Err(CodecError::Broken("an element of an rwset")),
         },
@@ -27,7 +29,7 @@ pub fn check(leaf: DataType, payload: &[u8]) -> Result<(), CodecError> {
         DataType::MaxRegister | DataType::MinRegister => serde_json::from_slice::<serde_json::Number>(payload)
             .map(|_| ())
             .map_err(|_| CodecError::Broken("a number")),
-        DataType::Map => Err(CodecError::Broken("an entry of a map without a leaf")),
+        DataType::Map | DataType::Pair => Err(CodecError::Broken("an entry of a map without a leaf")),
         DataType::Baseline | DataType::Repeat => Baseline::parse(payload).map(|_| ()),
         DataType::Fold => Fold::parse(payload).map(|_| ()),
         DataType::Expiry => expiry::check(payload, check_json),

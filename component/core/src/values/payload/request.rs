@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::expiry::target;
-use crate::values::cell::{Cell, DataType};
+use crate::values::cell::{Cell, DataType, IN_PAIR};
 
 const NAME: &str = "\0idempotency-key";
 
@@ -48,14 +48,15 @@ impl Added {
     /// See the type.
     pub fn new(cell: &Cell, dots_before: u64, amount: i128) -> Self {
         let path = cell.path.iter().map(|field| field.to_string()).collect();
-        Self(cell.name.to_string(), path, cell.leaf as u8, dots_before, amount)
+        Self(cell.name.to_string(), path, cell.type_number(), dots_before, amount)
     }
 
     /// `None`: it names no counter, or an amount that none can take.
     pub fn counter(&self) -> Option<Cell> {
-        let Self(name, path, leaf, _, amount) = self;
-        let leaf = DataType::from_number(*leaf).filter(|leaf| leaf.is_counter())?;
-        let key_type = if path.is_empty() { leaf } else { DataType::Map };
+        let Self(name, path, number, _, amount) = self;
+        let leaf = DataType::from_number(number & !IN_PAIR).filter(|leaf| leaf.is_counter())?;
+        let with_fields = if number & IN_PAIR == 0 { DataType::Map } else { DataType::Pair };
+        let key_type = if path.is_empty() { leaf } else { with_fields };
         let path = path.iter().map(|field| field.as_str().into()).collect();
         let cell = Cell { name: name.as_str().into(), key_type, path, leaf };
         (cell.is_valid() && u64::try_from(amount.unsigned_abs()).is_ok()).then_some(cell)

@@ -18,7 +18,7 @@ pub fn payload(leaf: DataType, total: i128) -> Payload {
     }
     let mut payload = Writer::new();
     payload.number(up);
-    if leaf == DataType::PnCounter {
+    if leaf != DataType::GCounter {
         payload.number(down);
     }
     Payload::from(&payload.into_bytes()[..])
@@ -47,7 +47,7 @@ pub fn check(leaf: DataType, payload: &[u8]) -> Result<(), CodecError> {
 fn parse(leaf: DataType, payload: &[u8]) -> Result<Total, CodecError> {
     let mut reader = Reader::new(payload);
     let up = reader.number()?;
-    let down = if leaf == DataType::PnCounter { reader.number()? } else { 0 };
+    let down = if leaf != DataType::GCounter { reader.number()? } else { 0 };
     reader.end()?;
     Ok((up, down))
 }

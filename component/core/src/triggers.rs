@@ -1,0 +1,177 @@
+//! Triggers: which are waiting for their bounds, and when those that are due are to be handed to a replica.
+//!
+//! Definitions and runs are replicated. Whether a bound was reached is local until a run says so. `replica/firing.rs` does the sending
+//! and the acting.
+
+pub mod call;
+pub(crate) mod definition;
+pub(crate) mod run;
+pub mod url;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use crate::store::Store;
+use crate::time::Timestamp;
+use crate::types::catalog;
+use crate::values::catalog::Catalog;
+use crate::views::Views;
+use definition::{Condition, Definition};
+use run::Run;
+
+/// The most triggers, with those that are done.
+pub const TRIGGERS_MAX: usize = 10_000;
+/// How long a replica waits for a run before it asks again: doubled each time, up to the maximum.
+const ASK_AGAIN_MS: u64 = 2_000;
+const ASK_AGAIN_MAX_MS: u64 = 32_000;
+
+/// A trigger as the store has it.
+pub(crate) struct Stored<'s> {
+    pub id: u64,
+    /// JSON.
+    pub definition: &'s str,
+    pub run: Option<Run>,
+    /// Replicas that got the same definition concurrently gave it an id each. It is one trigger all the same.
+    ids: Vec<u64>,
+}
+
+impl<'s> Stored<'s> {
+    pub fn of(store: &'s Store, name: &str) -> Option<Self> {
+        let versions = || catalog::versions(store, Catalog::Triggers, name);
+        let latest = versions().max()?;
+        let ids: Vec<u64> =
+            versions().filter(|version| version.body == latest.body).map(|version| version.id).collect();
+        let runs = catalog::versions(store, Catalog::Runs, name).filter_map(|version| Run::parse(version.body));
+        let run = runs.filter(|run| ids.contains(&run.id)).max();
+        Some(Self { id: run.as_ref().map_or(latest.id, |run| run.id), definition: latest.body, run, ids })
+    }
+
+    /// Whether it is the trigger with this id, and is not done.
+    pub fn is_open(&self, id: u64) -> bool {
+        self.ids.contains(&id) && self.run.as_ref().is_none_or(|run| !run.is_done)
+    }
+}
+
+/// A trigger that has reached its bound and is not done.
+struct Due {
+    id: u64,
+    attempts: u32,
+    /// No replica is to act before.
+    not_before: Timestamp,
+    /// How often this replica has asked for the present attempt, and when it does so next.
+    asked: u32,
+    ask_at: Timestamp,
+}
+
+/// A request that some replica is to act.
+pub(crate) struct Ask {
+    pub name: Rc<str>,
+    pub id: u64,
+    /// Every other one goes around the combiner, which may be stalled, or unable to make the call.
+    pub is_for_combiner: bool,
+}
+
+/// The triggers that are not done.
+#[derive(Default)]
+pub(crate) struct Triggers {
+    waiting: BTreeMap<Rc<str>, (u64, Condition)>,
+    /// The same as pairs of what they wait for, which is the name of a key or a view, and their own name.
+    by_subject: BTreeSet<(Rc<str>, Rc<str>)>,
+    /// Those of them whose subject has changed.
+    to_check: BTreeSet<Rc<str>>,
+    due: BTreeMap<Rc<str>, Due>,
+}
+
+impl Triggers {
+    /// How many wait for their bounds, and how many for a replica to act.
+    pub fn counts(&self) -> (usize, usize) {
+        (self.waiting.len(), self.due.len())
+    }
+
+    pub fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    pub fn has_work(&self) -> bool {
+        !self.to_check.is_empty() || !self.due.is_empty()
+    }
+
+    /// Reads a trigger again whose definition or run has changed. `delay_ms` keeps replicas from asking all at once.
+    pub fn reload(&mut self, store: &Store, name: &Rc<str>, now: Timestamp, delay_ms: u64) {
+        self.end_waiting(name);
+        let former = self.due.remove(name);
+        let Some(stored) = Stored::of(store, name).filter(|stored| stored.is_open(stored.id)) else { return };
+        if let Some(run) = &stored.run {
+            let not_before = run.next_attempt(now);
+            let due = Due {
+                id: run.id,
+                attempts: run.attempts,
+                not_before,
+                asked: 0,
+                ask_at: not_before.max(now).plus_ms(delay_ms),
+            };
+            self.due.insert(Rc::clone(name), due);
+        } else if let Some(due) = former.filter(|due| stored.is_open(due.id)) {
+            // The value may have fallen back since.
+            self.due.insert(Rc::clone(name), due);
+        } else if let Ok(Definition { when, .. }) = Definition::parse(stored.definition) {
+            self.by_subject.insert((when.subject().into(), Rc::clone(name)));
+            self.waiting.insert(Rc::clone(name), (stored.id, when));
+            self.to_check.insert(Rc::clone(name));
+        }
+    }
+
+    fn end_waiting(&mut self, name: &Rc<str>) {
+        if let Some((_, when)) = self.waiting.remove(name) {
+            self.by_subject.remove(&(when.subject().into(), Rc::clone(name)));
+            self.to_check.remove(name);
+        }
+    }
+
+    /// Notes that a key or a view of this name has changed.
+    pub fn note(&mut self, subject: &Rc<str>) {
+        if self.has_waiting() {
+            let concerned =
+                self.by_subject.range((Rc::clone(subject), "".into())..).take_while(|(other, _)| other == subject);
+            self.to_check.extend(concerned.map(|(_, name)| Rc::clone(name)));
+        }
+    }
+
+    /// Finds those that have reached their bounds.
+    pub fn check(&mut self, store: &Store, views: &Views, now: Timestamp, mut delay_ms: impl FnMut() -> u64) {
+        while let Some(name) = self.to_check.pop_first() {
+            let (id, when) = &self.waiting[&name];
+            if when.is_reached(store, views, now) == Ok(true) {
+                let due = Due { id: *id, attempts: 0, not_before: now, asked: 0, ask_at: now.plus_ms(delay_ms()) };
+                self.end_waiting(&name);
+                self.due.insert(name, due);
+            }
+        }
+    }
+
+    pub fn next_ask(&self) -> Option<Timestamp> {
+        self.due.values().map(|due| due.ask_at).min()
+    }
+
+    /// The requests to send now. `is_last_chance`: also those for bounds that perhaps no other replica has seen reached.
+    pub fn take_asks(&mut self, now: Timestamp, is_last_chance: bool) -> Vec<Ask> {
+        let is_time = |due: &Due| due.ask_at <= now || (is_last_chance && due.attempts + due.asked == 0);
+        let asks = self.due.iter_mut().filter(|(_, due)| is_time(due)).map(|(name, due)| {
+            let is_for_combiner = (due.attempts ^ due.asked) & 1 == 0;
+            due.ask_at = now.plus_ms((ASK_AGAIN_MS << due.asked.min(8)).min(ASK_AGAIN_MAX_MS));
+            due.asked += 1;
+            Ask { name: Rc::clone(name), id: due.id, is_for_combiner }
+        });
+        asks.collect()
+    }
+
+    /// Whether an attempt would be too early: the last may still be under way, or has just failed.
+    pub fn is_too_early(&self, name: &str, now: Timestamp) -> bool {
+        self.due.get(name).is_some_and(|due| due.attempts > 0 && now < due.not_before)
+    }
+
+    /// Whether an attempt is about to be made, for which a function should stay awake.
+    pub fn is_imminent(&self, now: Timestamp) -> bool {
+        self.due.values().any(|due| due.asked <= 1 && due.ask_at <= now.plus_ms(ASK_AGAIN_MS))
+    }
+}

@@ -1,0 +1,153 @@
+//! The definitions of triggers, as `docs/triggers.md` has them.
+
+use super::call::Post;
+use super::url::Url;
+use crate::refusal::{Refusal, quoted};
+use crate::store::Store;
+use crate::time::Timestamp;
+use crate::types::bound::Bound;
+use crate::types::operation::{Operation, keyed, take_text};
+use crate::types::rights;
+use crate::values::cell::{Cell, DataType};
+use crate::values::json::{self, Json, Members};
+use crate::values::number;
+use crate::views::Views;
+use crate::views::query::{Input, end, input, object, read, take, wrong};
+
+/// Headers that say how a request travels, or that the replica sets.
+const RESERVED_HEADERS: [&str; 8] =
+    ["connection", "content-length", "expect", "host", "idempotency-key", "te", "transfer-encoding", "upgrade"];
+
+pub struct Definition {
+    pub when: Condition,
+    pub action: Action,
+    /// The members of the event that follow `id` and `trigger`.
+    event_end: String,
+}
+
+pub enum Condition {
+    Key(String, DataType, Bound),
+    /// The bound stays JSON, since what it means depends on the view as it is then.
+    View(String, String),
+}
+
+pub enum Action {
+    Write(Vec<(String, DataType, Operation)>),
+    Post(Post),
+}
+
+impl Definition {
+    pub fn parse(text: &str) -> Result<Self, Refusal> {
+        let mut members = object(Some(read(text)?), "a trigger")?;
+        let when = take(&mut members, "when");
+        let mut event_end = format!(r#""when":{}"#, when.as_ref().map(written).unwrap_or_default());
+        let when = condition(object(when, "when")?)?;
+        let one = || wrong("a trigger has when, and exactly one of write, call, invoke");
+        let [(kind, argument)] = members.try_into().map_err(|_| one())?;
+        let action = match &*kind {
+            "write" => Action::Write(operations(argument)?),
+            "call" => Action::Post(call(object(Some(argument), "call")?)?),
+            "invoke" => {
+                let mut members = object(Some(argument), "invoke")?;
+                event_end.extend(take(&mut members, "data").map(|data| format!(r#","data":{}"#, written(&data))));
+                Action::Post(invocation(members)?)
+            }
+            _ => return Err(one()),
+        };
+        Ok(Self { when, action, event_end })
+    }
+
+    /// What is sent of the trigger with this name and id.
+    pub fn event(&self, name: &str, id: &str) -> String {
+        format!(r#"{{"id":"{id}","trigger":{},{}}}"#, json::text(name), self.event_end)
+    }
+}
+
+impl Condition {
+    /// The name of its key or view.
+    pub fn subject(&self) -> &str {
+        let (Self::Key(name, ..) | Self::View(name, _)) = self;
+        name
+    }
+
+    pub fn is_reached(&self, store: &Store, views: &Views, now: Timestamp) -> Result<bool, Refusal> {
+        match self {
+            Self::Key(name, data_type, bound) => Ok(!store.has_counter_ended(&Cell::of_key(name, *data_type), now)
+                && bound.is_reached(store, name, *data_type)),
+            Self::View(name, until) => views.get(name)?.has_reached(until),
+        }
+    }
+}
+
+fn written(value: &Json<'_>) -> String {
+    value.canonical(number::written)
+}
+
+fn condition(mut members: Members<'_>) -> Result<Condition, Refusal> {
+    let until = written(&take(&mut members, "until").ok_or_else(|| wrong("when needs until, the bound to reach"))?);
+    match input(members, "when")? {
+        Input::Key(name, data_type) => Ok(Condition::Key(name, data_type, Bound::parse(data_type, &until)?)),
+        Input::View(name) => Ok(Condition::View(name, until)),
+        Input::Keys(..) => Err(wrong("when names a key or a view: define a view of the prefix")),
+    }
+}
+
+fn operations(argument: Json<'_>) -> Result<Vec<(String, DataType, Operation)>, Refusal> {
+    let items = if let Json::Array(items) = argument { items } else { Vec::new() };
+    let operation = |(index, item)| keyed(item).map_err(|why| Refusal::InBatch(index, Box::new(why)));
+    let operations: Vec<_> = items.into_iter().enumerate().map(operation).collect::<Result<_, _>>()?;
+    if operations.is_empty() {
+        return Err(wrong("write takes an array of operations, as a batch does"));
+    }
+    if !rights::needed_by(&operations).is_empty() {
+        return Err(wrong("a trigger cannot decrement a bcounter: have it call something that does"));
+    }
+    Ok(operations)
+}
+
+fn call(mut members: Members<'_>) -> Result<Post, Refusal> {
+    let url = Url::parse(&take_text(&mut members, "url")?).map_err(Refusal::BadRequest)?;
+    let headers = take(&mut members, "headers").map_or(Ok(Vec::new()), |headers| object(Some(headers), "headers"))?;
+    let headers = headers.into_iter().map(|(name, value)| header(&name, value)).collect::<Result<_, _>>()?;
+    let body = take(&mut members, "body").as_ref().map(written);
+    end(&members, "call").map(|()| Post { headers, body, ..Post::new(url) })
+}
+
+fn header(name: &str, value: Json<'_>) -> Result<(String, String), Refusal> {
+    let name = name.to_ascii_lowercase();
+    if !is_word(&name, b"-_") || RESERVED_HEADERS.contains(&&*name) {
+        return Err(wrong(&format!("a call cannot have the header {}", quoted(&name))));
+    }
+    match value {
+        Json::Text(value) if value.bytes().all(|byte| (b' '..=b'~').contains(&byte)) => Ok((name, value.into_owned())),
+        _ => Err(wrong(&format!("the header {name} takes a text in printable ASCII"))),
+    }
+}
+
+/// A request to the Invoke API of AWS Lambda.
+fn invocation(mut members: Members<'_>) -> Result<Post, Refusal> {
+    let arn = take_text(&mut members, "function")?;
+    let (partition, region) = match arn.split(':').collect::<Vec<_>>()[..] {
+        ["arn", partition, "lambda", region, _, "function", _, ..]
+            if is_word(region, b"-") && is_word(&arn, b"-_.:$") =>
+        {
+            (partition, region)
+        }
+        _ => return Err(wrong("function takes an ARN, such as arn:aws:lambda:eu-west-1:123456789012:function:name")),
+    };
+    let endpoint = match members.iter().any(|(name, _)| name == "endpoint") {
+        true => take_text(&mut members, "endpoint")?.into_owned(),
+        false => format!("https://lambda.{region}.amazonaws.com{}", if partition == "aws-cn" { ".cn" } else { "" }),
+    };
+    end(&members, "invoke")?;
+    let origin = Url::parse(&endpoint).map_err(Refusal::BadRequest)?.origin();
+    let function = arn.replace(':', "%3A").replace('$', "%24");
+    let url =
+        Url::parse(&format!("{origin}/2015-03-31/functions/{function}/invocations")).map_err(Refusal::BadRequest)?;
+    let headers = vec![("x-amz-invocation-type".into(), "Event".into())];
+    Ok(Post { headers, aws_region: Some(region.to_owned()), ..Post::new(url) })
+}
+
+fn is_word(text: &str, others: &[u8]) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || others.contains(&byte))
+}

@@ -1,0 +1,143 @@
+//! The rights to decrement a bounded counter, after Balegas et al., *Extending eventually consistent cloud databases for enforcing numeric
+//! invariants* (2015).
+//!
+//! A counter has as many rights as its value. A lease sets some aside for one decrement, which removes it in the same transaction. So
+//! whoever has seen a lease subtracts its amount from then on, as the lease or as the decrement. `replica/leasing.rs` takes leases.
+
+use std::collections::BTreeMap;
+
+use super::counter;
+use super::operation::Operation;
+use crate::ids::dot::{Dot, Seq};
+use crate::refusal::{Refusal, quoted};
+use crate::store::{EntryRef, Store, Write};
+use crate::time::Timestamp;
+use crate::values::catalog::Catalog;
+use crate::values::cell::{Cell, DataType};
+
+/// The name of a counter, and by how much an operation decrements it.
+pub type Need = (String, u64);
+
+/// Stored as `[amount, until]`.
+struct Lease {
+    entry: EntryRef,
+    amount: i128,
+    until: Timestamp,
+}
+
+fn leases<'s>(store: &'s Store, name: &str) -> impl Iterator<Item = Lease> + use<'s> {
+    store.find(&Catalog::Rights.cell(name)).into_iter().flat_map(|found| store.entries(found)).filter_map(|entry| {
+        let (amount, until): (u64, u64) = serde_json::from_slice(store.payload(entry)).ok()?;
+        Some(Lease { entry, amount: amount.into(), until: Timestamp(until) })
+    })
+}
+
+/// The rights of a counter, less those of some leases.
+fn left(store: &Store, name: &str, counts: impl Fn(&Lease) -> bool) -> i128 {
+    let all = store.find(&Cell::of_key(name, DataType::BCounter)).map_or(0, |found| store.count(found));
+    all - leases(store, name).filter(counts).map(|lease| lease.amount).sum::<i128>()
+}
+
+/// The rights whose leases have ended without a word of their holders, whose decrements may still arrive.
+pub fn locked(store: &Store, name: &str, now: Timestamp) -> i128 {
+    leases(store, name).filter(|lease| lease.until < now).map(|lease| lease.amount).sum()
+}
+
+fn need_of(data_type: DataType, operation: &Operation) -> Option<u64> {
+    match operation.parts().0 {
+        Operation::Decrement(by @ 1..) if data_type == DataType::BCounter => Some(*by),
+        _ => None,
+    }
+}
+
+/// The rights that these operations need.
+pub fn needed_by(operations: &[(String, DataType, Operation)]) -> Vec<Need> {
+    let needs = operations
+        .iter()
+        .filter_map(|(name, data_type, operation)| need_of(*data_type, operation).map(|by| (name.clone(), by)));
+    needs.collect()
+}
+
+fn by_counter(needs: &[Need]) -> BTreeMap<&str, i128> {
+    let mut sums = BTreeMap::new();
+    needs.iter().for_each(|(name, by)| *sums.entry(&**name).or_default() += i128::from(*by));
+    sums
+}
+
+/// Refuses needs for which it is no use to wait.
+pub fn check(store: &Store, needs: &[Need], now: Timestamp) -> Result<(), Refusal> {
+    for (name, needed) in by_counter(needs) {
+        let has_ended = store.has_counter_ended(&Cell::of_key(name, DataType::BCounter), now);
+        let rest = if has_ended { 0 } else { left(store, name, |lease| lease.until < now).max(0) };
+        if rest < needed {
+            let locked = Some(locked(store, name, now)).filter(|locked| *locked > 0);
+            let more = locked.map(|locked| {
+                format!("; {locked} more are locked by replicas that stopped in the midst of a decrement")
+            });
+            return Err(Refusal::Insufficient(format!(
+                "{} has {rest}, which is less than {needed}{}",
+                quoted(name),
+                more.unwrap_or_default()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Whether enough rights are not leased.
+pub fn are_free(store: &Store, needs: &[Need]) -> bool {
+    by_counter(needs).into_iter().all(|(name, needed)| left(store, name, |_| true) >= needed)
+}
+
+/// Whether the values of these counters cover all their leases.
+pub fn are_covered(store: &Store, needs: &[Need]) -> bool {
+    by_counter(needs).into_keys().all(|name| left(store, name, |_| true) >= 0)
+}
+
+/// Whether they would not even if all later leases gave way. One that has ended never will.
+pub fn must_give_way(store: &Store, needs: &[Need], own: &[Dot], now: Timestamp) -> bool {
+    let stays = |lease: &Lease| lease.until < now || Some(&store.dot(lease.entry)) <= own.last();
+    by_counter(needs).into_keys().any(|name| left(store, name, stays) < 0)
+}
+
+/// Writes a lease, and gives its dot.
+pub fn lease(write: &mut Write<'_>, (name, amount): &Need, until: Timestamp) -> Result<Dot, Refusal> {
+    let dot = Dot { writer: write.writer(), seq: Seq(write.first() + write.made()) };
+    write.put(&Catalog::Rights.cell(name), format!("[{amount},{}]", until.0).as_bytes())?;
+    Ok(dot)
+}
+
+/// Has the decrements among these operations spend these leases, one each.
+pub fn attach(operations: &mut [(String, DataType, Operation)], leases: &[Dot]) {
+    let decrements = operations
+        .iter_mut()
+        .filter_map(|(_, data_type, operation)| Some((need_of(*data_type, operation)?, operation)));
+    for ((by, operation), lease) in decrements.zip(leases) {
+        let plain = if let Operation::Lasting(inner, _) = operation { inner } else { operation };
+        *plain = Operation::Spend(by, *lease);
+    }
+}
+
+/// Decrements by the amount of a lease, which is gone if the counter was deleted or unlocked meanwhile.
+pub fn spend(write: &mut Write<'_>, cell: &Cell, amount: u64, lease: Dot) -> Result<(), Refusal> {
+    let entry = write.store().entries_within(lease.writer, lease.seq.0, lease.seq.0).next();
+    write.drop_entry(entry.ok_or(Refusal::NoRights)?);
+    counter::add(write, cell, 0, amount)
+}
+
+/// Frees the locked rights.
+pub fn unlock(write: &mut Write<'_>, name: &str, now: Timestamp) {
+    let ended: Vec<_> = leases(write.store(), name).filter(|lease| lease.until < now).collect();
+    ended.into_iter().for_each(|lease| write.drop_entry(lease.entry));
+}
+
+/// Drops the leases of a counter that is deleted.
+pub fn delete(write: &mut Write<'_>, name: &str) -> Result<(), Refusal> {
+    if write.observed().is_some() {
+        let reason =
+            "a bcounter is deleted whole, or later decrements would be left without cover: leave out dayfly-observed";
+        return Err(Refusal::BadContext(reason.into()));
+    }
+    write.drop_cell(&Catalog::Rights.cell(name));
+    Ok(())
+}

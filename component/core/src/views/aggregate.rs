@@ -1,0 +1,173 @@
+//! Count, sum, minimum, maximum and top N. Each takes a row back as exactly as it took it in.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::bag::{Bag, Delta, Meter};
+use super::query::Function;
+use super::row::{Pointer, Row, elements};
+use crate::values::number::Decimal;
+
+/// Sums are fixed-point numbers, since those of floating-point numbers would depend on the order of the changes.
+const WHOLE_DIGITS: i64 = 28;
+const PLACES: usize = 18;
+const ONE: i128 = 10_i128.pow(PLACES as u32);
+/// The memory of a group, and of the first node of its tree of numbers.
+const GROUP_BYTES: usize = 192;
+const NODE_BYTES: usize = 448;
+
+pub struct Aggregate {
+    function: Function,
+    has_groups: bool,
+    groups: BTreeMap<Row, Group>,
+}
+
+#[derive(Default)]
+struct Group {
+    count: i64,
+    /// The sums of the whole parts and of the places after the point.
+    sums: [i128; 2],
+    /// How many numbers are too large for these.
+    too_large: i64,
+    numbers: Bag<(Decimal, Row)>,
+    /// Its row in the result.
+    row: Option<Row>,
+}
+
+impl Aggregate {
+    pub fn new(function: Function, has_groups: bool) -> Self {
+        Self { function, has_groups, groups: BTreeMap::new() }
+    }
+
+    pub fn apply(&mut self, delta: Delta, meter: &mut Meter) -> Delta {
+        // Without groups there is a result even of no rows.
+        let mut changed = Vec::from_iter((!self.has_groups && self.groups.is_empty()).then(|| Row::from("")));
+        for (row, count) in delta {
+            let mut members = elements(&row);
+            let name = Row::from(self.has_groups.then(|| members.next()).flatten().unwrap_or_default());
+            let function = self.function;
+            self.group(&name, meter).add(function, members.next().unwrap_or_default(), count, meter);
+            changed.push(name);
+        }
+        changed.dedup();
+        changed.iter().flat_map(|name| self.renew(name, meter)).collect()
+    }
+
+    fn group_bytes(&self, name: &str) -> usize {
+        GROUP_BYTES + name.len() + if matches!(self.function, Function::Min | Function::Max) { NODE_BYTES } else { 0 }
+    }
+
+    fn group(&mut self, name: &Row, meter: &mut Meter) -> &mut Group {
+        let bytes = self.group_bytes(name);
+        self.groups.entry(name.clone()).or_insert_with(|| {
+            meter.bytes += bytes;
+            Group::default()
+        })
+    }
+
+    /// Replaces the row of a group.
+    fn renew(&mut self, name: &Row, meter: &mut Meter) -> Delta {
+        let Self { function, has_groups, .. } = *self;
+        let group = self.group(name, meter);
+        let is_gone = has_groups && group.count == 0;
+        let value = group.value(function).filter(|_| !is_gone);
+        let row = value
+            .map(|value| Row::from(if has_groups { format!(r#"{{"key":{name},"value":{value}}}"#) } else { value }));
+        let former = std::mem::replace(&mut group.row, row.clone());
+        if is_gone {
+            self.groups.remove(name);
+            meter.bytes -= self.group_bytes(name);
+        }
+        if former == row {
+            Delta::new()
+        } else {
+            former.map(|row| (row, -1)).into_iter().chain(row.map(|row| (row, 1))).collect()
+        }
+    }
+}
+
+impl Group {
+    fn add(&mut self, function: Function, value: &str, count: i64, meter: &mut Meter) {
+        match (function, Decimal::of_json(value)) {
+            (Function::Count, _) => {}
+            (_, None) => return,
+            (Function::Sum, Some(number)) => match number.split(WHOLE_DIGITS, PLACES as i64) {
+                Some(parts) => self.sums = [0, 1].map(|at| self.sums[at] + parts[at] * i128::from(count)),
+                None => self.too_large += count,
+            },
+            (Function::Min | Function::Max, Some(number)) => self.numbers.add((number, value.into()), count, meter),
+        }
+        self.count += count;
+    }
+
+    fn value(&self, function: Function) -> Option<String> {
+        match function {
+            Function::Count => Some(self.count.to_string()),
+            Function::Sum => (self.too_large == 0).then(|| decimal(self.sums)),
+            Function::Min => self.numbers.iter().next().map(|((_, text), _)| text.to_string()),
+            Function::Max => self.numbers.iter().next_back().map(|((_, text), _)| text.to_string()),
+        }
+    }
+}
+
+fn decimal([whole, places]: [i128; 2]) -> String {
+    match (whole + places.div_euclid(ONE), places.rem_euclid(ONE)) {
+        (whole, 0) => whole.to_string(),
+        (whole @ ..0, places) => format!("-{}", decimal([-whole, -places])),
+        (whole, places) => format!("{whole}.{places:0PLACES$}").trim_end_matches('0').to_owned(),
+    }
+}
+
+type Ranked = (Reverse<Decimal>, Row);
+
+/// The rows with the greatest numbers; equal ones in the order of their texts.
+pub struct Top {
+    count: i64,
+    by: Pointer,
+    best: Bag<Ranked>,
+    /// All others, since any may move up.
+    rest: Bag<Ranked>,
+}
+
+impl Top {
+    pub fn new(count: i64, by: Pointer) -> Self {
+        Self { count, by, best: Bag::default(), rest: Bag::default() }
+    }
+
+    pub fn rows(&self) -> Delta {
+        self.best.iter().map(|((_, row), count)| (row.clone(), count)).collect()
+    }
+
+    pub fn apply(&mut self, changes: Delta, meter: &mut Meter) -> Delta {
+        let mut delta = Delta::new();
+        for (row, count) in changes {
+            let Some(number) = self.by.find(&row).and_then(Decimal::of_json) else { continue };
+            let ranked = (Reverse(number), row);
+            let lacking = if count < 0 { -count - self.rest.count(&ranked) } else { 0 };
+            if lacking > 0 {
+                delta.push(self.promote(ranked.clone(), -lacking, meter));
+            }
+            self.rest.add(ranked, count, meter);
+        }
+        while let Some((ranked, count)) = self.next_move() {
+            delta.push(self.promote(ranked, count, meter));
+        }
+        delta
+    }
+
+    fn next_move(&self) -> Option<(Ranked, i64)> {
+        let (first, waiting) = self.rest.iter().next()?;
+        if self.best.len < self.count {
+            return Some((first.clone(), waiting.min(self.count - self.best.len)));
+        }
+        let (last, count) = self.best.iter().next_back().filter(|(last, _)| first < last)?;
+        Some((last.clone(), -count.min(waiting)))
+    }
+
+    /// Moves so many of a row to the best, or back.
+    fn promote(&mut self, ranked: Ranked, count: i64, meter: &mut Meter) -> (Row, i64) {
+        self.rest.add(ranked.clone(), -count, meter);
+        self.best.add(ranked.clone(), count, meter);
+        (ranked.1, count)
+    }
+}

@@ -1,0 +1,139 @@
+//! The steps of a query as incremental operators: each turns the changes of its input into those of its output.
+
+use super::aggregate::{Aggregate, Top};
+use super::bag::{Bag, Delta, Item, Meter, TooLarge};
+use super::query::{Combination, Query, Step};
+use super::row::{Row, RowStep};
+use super::source::Source;
+use crate::store::{Change, Store};
+
+/// The most pairs of a product, and the most bytes of those that one change brings: a call cannot end in their midst.
+const PAIRS_MAX: i64 = 1_000_000;
+const DELTA_BYTES_MAX: usize = 16 << 20;
+
+pub struct Pipeline {
+    source: Source,
+    operators: Vec<Operator>,
+}
+
+enum Operator {
+    Row(RowStep),
+    Distinct(Bag<Row>),
+    Top(Top),
+    Aggregate(Aggregate),
+    Combine(Box<Combine>),
+}
+
+struct Combine {
+    how: Combination,
+    other: Pipeline,
+    /// The rows so far, and those of `other`.
+    sides: [Bag<Row>; 2],
+}
+
+impl Pipeline {
+    pub fn new(Query { input, steps }: &Query) -> Self {
+        let first: Vec<RowStep> =
+            steps.iter().map_while(|step| if let Step::Row(step) = step { Some(step.clone()) } else { None }).collect();
+        let operators = steps[first.len()..].iter().map(|step| match step {
+            Step::Row(step) => Operator::Row(step.clone()),
+            Step::Distinct => Operator::Distinct(Bag::default()),
+            Step::Top(count, by) => Operator::Top(Top::new(*count, by.clone())),
+            Step::Aggregate { function, has_groups } => Operator::Aggregate(Aggregate::new(*function, *has_groups)),
+            Step::Combine(how, other) => {
+                Operator::Combine(Box::new(Combine { how: *how, other: Self::new(other), sides: Default::default() }))
+            }
+        });
+        Self { operators: operators.collect(), source: Source::new(input.clone(), first) }
+    }
+
+    /// Gives whether the change concerns it.
+    pub fn note(&mut self, change: &Change) -> bool {
+        let mut is_concerned = self.source.note(change);
+        for operator in &mut self.operators {
+            if let Operator::Combine(combine) = operator {
+                is_concerned |= combine.other.note(change);
+            }
+        }
+        is_concerned
+    }
+
+    pub fn is_behind(&self) -> bool {
+        self.source.is_behind()
+            || self.operators.iter().any(|it| matches!(it, Operator::Combine(combine) if combine.other.is_behind()))
+    }
+
+    /// The changes of its result by one item of each source.
+    pub fn pull(&mut self, store: &Store, meter: &mut Meter) -> Result<Delta, TooLarge> {
+        let mut delta = self.source.pull(store, meter);
+        for operator in &mut self.operators {
+            delta.iter().for_each(|(row, _)| meter.work_on(row));
+            delta = match operator {
+                Operator::Row(step) => apply(step, delta),
+                Operator::Distinct(rows) => {
+                    delta.into_iter().filter_map(|(row, count)| add_distinct(rows, row, count, meter)).collect()
+                }
+                Operator::Top(top) => top.apply(delta, meter),
+                Operator::Aggregate(aggregate) => aggregate.apply(delta, meter),
+                Operator::Combine(combine) => combine.apply(delta, store, meter)?,
+            };
+            meter.check()?;
+        }
+        Ok(delta)
+    }
+
+    /// Its result by rank, if only filters and maps follow a top.
+    pub fn ranked(&self) -> Option<Delta> {
+        let last = self.operators.iter().rposition(|operator| !matches!(operator, Operator::Row(_)))?;
+        let Operator::Top(top) = &self.operators[last] else { return None };
+        Some(
+            self.operators[last..]
+                .iter()
+                .fold(top.rows(), |rows, it| if let Operator::Row(step) = it { apply(step, rows) } else { rows }),
+        )
+    }
+}
+
+fn apply(step: &RowStep, delta: Delta) -> Delta {
+    delta.into_iter().filter_map(|(row, count)| Some((step.apply(row)?, count))).collect()
+}
+
+/// Gives a change if the row is the first or the last of its kind.
+fn add_distinct(rows: &mut Bag<Row>, row: Row, count: i64, meter: &mut Meter) -> Option<(Row, i64)> {
+    let before = rows.count(&row);
+    rows.add(row.clone(), count, meter);
+    (before == 0 || before == -count).then_some((row, count.signum()))
+}
+
+impl Combine {
+    fn apply(&mut self, own: Delta, store: &Store, meter: &mut Meter) -> Result<Delta, TooLarge> {
+        let (mut delta, mut bytes) = (Delta::new(), 0);
+        for (side, changes) in [own, self.other.pull(store, meter)?].into_iter().enumerate() {
+            for (row, count) in changes {
+                let change = add_distinct(&mut self.sides[side], row.clone(), count, meter);
+                let opposite = &self.sides[1 - side];
+                match self.how {
+                    Combination::Union => delta.extend(change.filter(|_| opposite.count(&row) == 0)),
+                    Combination::Intersection => delta.extend(change.filter(|_| opposite.count(&row) > 0)),
+                    Combination::Product if self.sides[side].len * opposite.len > PAIRS_MAX => return Err(TooLarge),
+                    Combination::Product => {
+                        for (other, times) in opposite.iter() {
+                            let pair = Row::from(if side == 0 {
+                                format!("[{row},{other}]")
+                            } else {
+                                format!("[{other},{row}]")
+                            });
+                            meter.work_on(&pair);
+                            bytes += pair.bytes();
+                            if bytes > DELTA_BYTES_MAX.min(meter.limit_bytes) {
+                                return Err(TooLarge);
+                            }
+                            delta.push((pair, count * times));
+                        }
+                    }
+                }
+            }
+        }
+        Ok(delta)
+    }
+}

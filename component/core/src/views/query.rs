@@ -1,0 +1,238 @@
+//! The definitions of views, as `docs/views.md` has them.
+
+use std::cmp::Ordering::{Equal, Greater, Less};
+
+use super::row::{Pointer, RowStep, Test};
+use crate::refusal::{Refusal, quoted};
+use crate::types::bound::Bound;
+use crate::types::operation::{take_key, take_text, take_type};
+use crate::values::cell::DataType;
+use crate::values::json::{self, Json, Members, NESTING_MAX};
+use crate::values::number;
+
+/// The most sources and steps of a view, with those of the views that it uses. It ends cycles too.
+const PARTS_MAX: usize = 64;
+const TOP_MAX: u64 = 1_000;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Query {
+    pub input: Input,
+    pub steps: Vec<Step>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Input {
+    /// The keys with a prefix, of one type or of all.
+    Keys(String, Option<DataType>),
+    Key(String, DataType),
+    /// [`Query::of_view`] leaves none of these.
+    View(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    Row(RowStep),
+    Distinct,
+    Top(i64, Pointer),
+    /// Of rows `[group, number]`. Without groups the first is missing, in a count the second.
+    Aggregate {
+        function: Function,
+        has_groups: bool,
+    },
+    Combine(Combination, Query),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Function {
+    Count,
+    Sum,
+    Min,
+    Max,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Combination {
+    Union,
+    Intersection,
+    Product,
+}
+
+/// Gives the definition of a view.
+type Definitions<'a, 'd> = &'a dyn Fn(&str) -> Option<&'d str>;
+
+impl Query {
+    pub fn parse(definition: &str) -> Result<Self, Refusal> {
+        query(read(definition)?)
+    }
+
+    /// The query of a view, with those of other views in place of their names.
+    pub fn of_view(name: &str, definitions: Definitions<'_, '_>) -> Result<Self, Refusal> {
+        Self { input: Input::View(name.to_owned()), steps: Vec::new() }.resolve(definitions, &mut (PARTS_MAX + 1))
+    }
+
+    fn resolve(self, definitions: Definitions<'_, '_>, parts: &mut usize) -> Result<Self, Refusal> {
+        let too_many =
+            || Refusal::BrokenView(format!("the view uses itself, or has more than {PARTS_MAX} sources and steps"));
+        let written = self.steps.iter().filter(|step| !matches!(step, Step::Row(RowStep::Pick(_))));
+        *parts = parts.checked_sub(1 + written.count()).ok_or_else(too_many)?;
+        let mut resolved = match self.input {
+            Input::View(name) => {
+                let missing = || Refusal::BrokenView(format!("the view {} does not exist here", quoted(&name)));
+                Self::parse(definitions(&name).ok_or_else(missing)?)?.resolve(definitions, parts)?
+            }
+            input => Self { input, steps: Vec::new() },
+        };
+        for step in self.steps {
+            resolved.steps.push(match step {
+                Step::Combine(how, other) => Step::Combine(how, other.resolve(definitions, parts)?),
+                step => step,
+            });
+        }
+        Ok(resolved)
+    }
+
+    /// The function that makes its result one number; `None`: the result is an array.
+    pub fn function(&self) -> Option<Function> {
+        match self.steps.last()? {
+            Step::Aggregate { function, has_groups: false } => Some(*function),
+            _ => None,
+        }
+    }
+
+    /// Reads a bound for its result.
+    pub fn bound(&self, until: &str) -> Result<Bound, Refusal> {
+        match (read(until), self.function()) {
+            (Ok(Json::Number(number)), Some(_)) => Ok(Bound::Number(number.to_owned())),
+            (Ok(Json::Array(rows)), None) => {
+                Ok(Bound::Elements(rows.iter().map(|row| row.canonical(number::written)).collect()))
+            }
+            (_, Some(_)) => Err(wrong("until of this view takes a number")),
+            (_, None) => Err(wrong("until of this view takes an array of rows")),
+        }
+    }
+}
+
+/// Reads a definition, which may come from a peer.
+pub fn read(text: &str) -> Result<Json<'_>, Refusal> {
+    Json::read(json::check(text)?, NESTING_MAX, 1 << 20)
+}
+
+pub fn wrong(reason: &str) -> Refusal {
+    Refusal::BadRequest(reason.to_owned())
+}
+
+/// The members of what has to be an object.
+pub fn object<'j>(value: Option<Json<'j>>, what: &str) -> Result<Members<'j>, Refusal> {
+    if let Some(Json::Object(members)) = value { Ok(members) } else { Err(wrong(&format!("{what} must be an object"))) }
+}
+
+pub fn take<'j>(members: &mut Members<'j>, name: &str) -> Option<Json<'j>> {
+    members.iter().position(|(member, _)| member == name).map(|at| members.remove(at).1)
+}
+
+/// Refuses members that were not taken: a misspelt one would change the meaning in silence.
+pub fn end(members: &Members<'_>, what: &str) -> Result<(), Refusal> {
+    members.first().map_or(Ok(()), |(name, _)| Err(wrong(&format!("{} does not belong in {what}", quoted(name)))))
+}
+
+fn query(value: Json<'_>) -> Result<Query, Refusal> {
+    let mut members = object(Some(value), "a query")?;
+    let (from, given) = (take(&mut members, "from"), take(&mut members, "steps"));
+    end(&members, "a query, which has from and steps")?;
+    let mut query = Query { input: input(object(from, "from")?, "from")?, steps: Vec::new() };
+    let Json::Array(given) = given.unwrap_or(Json::Array(Vec::new())) else {
+        return Err(wrong("steps must be an array"));
+    };
+    for (index, value) in given.into_iter().enumerate() {
+        query.steps.extend(steps(value).map_err(|why| wrong(&format!("step {index}: {}", why.message())))?);
+    }
+    Ok(query)
+}
+
+pub fn input(mut members: Members<'_>, what: &str) -> Result<Input, Refusal> {
+    let [has_view, has_prefix, has_type] =
+        ["view", "prefix", "type"].map(|name| members.iter().any(|(member, _)| member == name));
+    let input = if has_view {
+        Input::View(take_text(&mut members, "view")?.into_owned())
+    } else if has_prefix {
+        Input::Keys(
+            take_text(&mut members, "prefix")?.into_owned(),
+            has_type.then(|| take_type(&mut members)).transpose()?,
+        )
+    } else {
+        take_key(&mut members).map(|(name, data_type)| Input::Key(name, data_type))?
+    };
+    end(&members, what).map(|()| input)
+}
+
+/// One step as it is written. An aggregate becomes two, so that its source keeps only the members that it needs.
+fn steps(value: Json<'_>) -> Result<Vec<Step>, Refusal> {
+    let members = object(Some(value), "it")?;
+    let (mut options, operations): (Members<'_>, Members<'_>) =
+        members.into_iter().partition(|(name, _)| name == "by" || name == "group_by");
+    let known = "filter, map, distinct, top, count, sum, min, max, union, intersection, product";
+    let [(name, argument)] = operations.try_into().map_err(|_| wrong(&format!("it needs exactly one of {known}")))?;
+    let mut aggregate = |function, of: Option<Json<'_>>| {
+        let group = take(&mut options, "group_by");
+        let aggregate = Step::Aggregate { function, has_groups: group.is_some() };
+        let members = group.iter().map(pointer).chain(of.iter().map(pointer)).collect::<Result<_, _>>()?;
+        Ok::<_, Refusal>(vec![Step::Row(RowStep::Pick(members)), aggregate])
+    };
+    let steps = match &*name {
+        "count" | "distinct" if argument != Json::Bool(true) => return Err(wrong(&format!("{name} takes true"))),
+        "count" => aggregate(Function::Count, None)?,
+        "sum" => aggregate(Function::Sum, Some(argument))?,
+        "min" => aggregate(Function::Min, Some(argument))?,
+        "max" => aggregate(Function::Max, Some(argument))?,
+        "filter" => vec![Step::Row(filter(argument)?)],
+        "map" => vec![Step::Row(RowStep::Map(pointer(&argument)?))],
+        "distinct" => vec![Step::Distinct],
+        "top" => vec![top(&argument, take(&mut options, "by"))?],
+        "union" => vec![Step::Combine(Combination::Union, query(argument)?)],
+        "intersection" => vec![Step::Combine(Combination::Intersection, query(argument)?)],
+        "product" => vec![Step::Combine(Combination::Product, query(argument)?)],
+        _ => return Err(wrong(&format!("{} is none of {known}", quoted(&name)))),
+    };
+    end(&options, &name).map(|()| steps)
+}
+
+fn top(count: &Json<'_>, by: Option<Json<'_>>) -> Result<Step, Refusal> {
+    let count = if let Json::Number(count) = count { number::whole(count) } else { None };
+    match (count, by) {
+        (Some(count @ 1..=TOP_MAX), Some(by)) => Ok(Step::Top(count.cast_signed(), pointer(&by)?)),
+        _ => Err(wrong(&format!("top takes an integer from 1 to {TOP_MAX}, and by the member to rank by"))),
+    }
+}
+
+fn pointer(value: &Json<'_>) -> Result<Pointer, Refusal> {
+    let pointer = if let Json::Text(text) = value { Pointer::parse(text) } else { None };
+    pointer.ok_or_else(|| wrong(r#"a member is named by a JSON Pointer such as "/value", the whole row by """#))
+}
+
+fn filter(value: Json<'_>) -> Result<RowStep, Refusal> {
+    let mut tests = Vec::new();
+    for (member, asked) in object(Some(value), "filter")? {
+        let member = pointer(&Json::Text(member))?;
+        for (name, argument) in object(Some(asked), r#"a test, such as {"gte": 1},"#)? {
+            let value = argument.canonical(number::written);
+            let test = match &*name {
+                "eq" => Test::Is(&[Equal], value),
+                "ne" => Test::IsNot(value),
+                "lt" => Test::Is(&[Less], value),
+                "lte" => Test::Is(&[Less, Equal], value),
+                "gt" => Test::Is(&[Greater], value),
+                "gte" => Test::Is(&[Greater, Equal], value),
+                "contains" => Test::Contains(value),
+                "same_as" => Test::SameAs(pointer(&argument)?),
+                _ => {
+                    return Err(wrong(&format!(
+                        "{} is none of eq, ne, lt, lte, gt, gte, contains, same_as",
+                        quoted(&name)
+                    )));
+                }
+            };
+            tests.push((member.clone(), test));
+        }
+    }
+    Ok(RowStep::Filter(tests))
+}

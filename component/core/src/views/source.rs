@@ -1,0 +1,131 @@
+//! The rows that a view reads from the store.
+//!
+//! They are read by *item*: a key's name, an element of a set, or a field of a map. A change reads its item again and nothing else. The
+//! first fill walks over all items in the same way, so it can be interrupted by changes anywhere.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use super::bag::{Delta, ITEM_BYTES, Item, Meter};
+use super::query::Input;
+use super::row::{Row, RowStep, elements};
+use crate::store::{Change, Store};
+use crate::types::{self, map, set};
+use crate::values::cell::{Cell, DataType};
+use crate::values::json;
+use crate::values::payload::as_text;
+
+pub struct Source {
+    input: Input,
+    /// The first steps of the query. They come before `rows`, so that less is kept.
+    steps: Vec<RowStep>,
+    /// What each item has given, to be taken back when it changes.
+    rows: BTreeMap<Rc<str>, Box<[Row]>>,
+    changed: BTreeSet<Rc<str>>,
+    /// The fill goes on with the least item from here on; `None`: it is over.
+    fill_from: Option<String>,
+}
+
+impl Source {
+    pub fn new(input: Input, steps: Vec<RowStep>) -> Self {
+        let first = if let Input::Keys(prefix, _) = &input { prefix.clone() } else { String::new() };
+        Self { input, steps, rows: BTreeMap::new(), changed: BTreeSet::new(), fill_from: Some(first) }
+    }
+
+    /// Gives whether the change concerns it.
+    pub fn note(&mut self, Change { cell, element }: &Change) -> bool {
+        let item = match &self.input {
+            Input::Keys(prefix, only)
+                if cell.name.starts_with(prefix) && only.is_none_or(|only| only == cell.key_type) =>
+            {
+                Rc::clone(&cell.name)
+            }
+            Input::Key(name, key_type) if (&**name, *key_type) == (&cell.name, cell.key_type) => {
+                cell.path.first().cloned().unwrap_or_else(|| as_text(element).into())
+            }
+            _ => return false,
+        };
+        if self.fill_from.as_deref().is_none_or(|from| *item < *from) {
+            self.changed.insert(item);
+        }
+        true
+    }
+
+    pub fn is_behind(&self) -> bool {
+        self.fill_from.is_some() || !self.changed.is_empty()
+    }
+
+    /// The changes by one item.
+    pub fn pull(&mut self, store: &Store, meter: &mut Meter) -> Delta {
+        let Some(item) = self.changed.pop_first().or_else(|| self.fill(store)) else { return Delta::new() };
+        meter.work_on(&item);
+        let read = self.read(store, &item).into_iter().inspect(|row| meter.work_on(row));
+        let rows: Box<[Row]> =
+            read.filter_map(|row| self.steps.iter().try_fold(row, |row, step| step.apply(row))).collect();
+        let bytes = |rows: &[Row]| rows.iter().map(|row| ITEM_BYTES / 2 + item.len() + row.bytes()).sum::<usize>();
+        let former =
+            if rows.is_empty() { self.rows.remove(&item) } else { self.rows.insert(Rc::clone(&item), rows.clone()) };
+        let former = former.unwrap_or_default();
+        if former == rows {
+            return Delta::new();
+        }
+        meter.bytes = meter.bytes + bytes(&rows) - bytes(&former);
+        former.into_iter().map(|row| (row, -1)).chain(rows.into_iter().map(|row| (row, 1))).collect()
+    }
+
+    fn fill(&mut self, store: &Store) -> Option<Rc<str>> {
+        let from = self.fill_from.take()?;
+        let item = match &self.input {
+            Input::Keys(prefix, _) => {
+                let (cell, _) = store.cells_from(&Cell::of_key(&from, DataType::ALL[0])).next()?;
+                cell.name.starts_with(prefix).then(|| Rc::clone(&cell.name))?
+            }
+            Input::Key(name, key_type) if key_type.has_fields() => {
+                let first = Cell { path: vec![from.into()], leaf: DataType::ALL[0], ..Cell::of_key(name, *key_type) };
+                let (cell, _) = store.cells_from(&first).next()?;
+                (cell.name == first.name && cell.key_type == *key_type).then(|| Rc::clone(&cell.path[0]))?
+            }
+            Input::Key(name, key_type) if key_type.is_set() => {
+                as_text(store.element_from(store.find(&Cell::of_key(name, *key_type))?, from.as_bytes())?).into()
+            }
+            _ => return Some("".into()),
+        };
+        self.fill_from = Some(format!("{item}\0"));
+        Some(item)
+    }
+
+    fn read(&self, store: &Store, item: &Rc<str>) -> Vec<Row> {
+        let value = |name: &str, key_type| {
+            let mut value = String::new();
+            types::read(store, name, key_type, &mut value).then_some(value)
+        };
+        let named = |(data_type, value): (DataType, String)| {
+            Row::from(format!(r#"{{"key":{},"type":"{}","value":{value}}}"#, json::text(item), data_type.name()))
+        };
+        let key = |key_type| Some(named((key_type, value(item, key_type)?)));
+        match &self.input {
+            Input::Keys(_, Some(only)) => key(*only).into_iter().collect(),
+            Input::Keys(_, None) => {
+                let cells =
+                    store.cells_from(&Cell::of_key(item, DataType::ALL[0])).take_while(|(cell, _)| cell.name == *item);
+                BTreeSet::from_iter(cells.map(|(cell, _)| cell.key_type)).into_iter().filter_map(key).collect()
+            }
+            Input::Key(name, key_type) if key_type.has_fields() => {
+                map::field(store, name, *key_type, item).into_iter().map(named).collect()
+            }
+            Input::Key(name, key_type) if key_type.is_set() => {
+                let found = store.find(&Cell::of_key(name, *key_type));
+                found
+                    .filter(|found| set::has(store, *found, *key_type, item))
+                    .map(|_| Rc::clone(item))
+                    .into_iter()
+                    .collect()
+            }
+            Input::Key(name, DataType::MvRegister) => {
+                elements(&value(name, DataType::MvRegister).unwrap_or_default()).map(Row::from).collect()
+            }
+            Input::Key(name, key_type) => value(name, *key_type).map(Row::from).into_iter().collect(),
+            Input::View(_) => unreachable!("views are resolved before they are computed"),
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! One view: a pipeline and its result.
+
+use super::bag::{Bag, Meter, TooLarge};
+use super::pipeline::Pipeline;
+use super::query::{Function, Query};
+use super::row::Row;
+use crate::refusal::Refusal;
+use crate::store::{Change, Store};
+use crate::types::bound::Bound;
+use crate::values::number;
+
+pub struct View {
+    pub query: Query,
+    pipeline: Pipeline,
+    rows: Bag<Row>,
+    /// Its memory, estimated from counts.
+    pub bytes: usize,
+    was_behind: bool,
+}
+
+impl View {
+    pub fn new(query: Query) -> Self {
+        Self { pipeline: Pipeline::new(&query), query, rows: Bag::default(), bytes: 0, was_behind: true }
+    }
+
+    /// Gives whether the change concerns it.
+    pub(super) fn note(&mut self, change: &Change) -> bool {
+        self.pipeline.note(change)
+    }
+
+    /// Whether the result is not yet that of the present state.
+    pub fn is_behind(&self) -> bool {
+        self.pipeline.is_behind()
+    }
+
+    /// Works on about so many rows. Gives whether the answer may have changed. After an error the view is of no use.
+    pub(super) fn advance(&mut self, store: &Store, rows: usize, limit_bytes: usize) -> Result<bool, TooLarge> {
+        let (mut meter, mut has_changed) = (Meter { bytes: self.bytes, work: 0, limit_bytes }, false);
+        while self.is_behind() && meter.work < rows {
+            for (row, count) in self.pipeline.pull(store, &mut meter)? {
+                self.rows.add(row, count, &mut meter);
+                has_changed = true;
+            }
+            meter.check()?;
+        }
+        self.bytes = meter.bytes;
+        let is_behind = self.is_behind();
+        // Nobody is told of each step of a fill.
+        Ok((std::mem::replace(&mut self.was_behind, is_behind) || has_changed) && !is_behind)
+    }
+
+    /// The result as JSON, if it takes no more than so many bytes.
+    pub fn value(&self, most_bytes: usize) -> Result<String, Refusal> {
+        if self.query.function().is_some() {
+            let number = self.rows.iter().next().map_or("null", |(row, _)| row);
+            return if number.len() > most_bytes { Err(Refusal::AnswerTooLarge) } else { Ok(number.to_owned()) };
+        }
+        match self.pipeline.ranked() {
+            Some(ranked) => array(ranked.iter().map(|(row, count)| (row, *count)), most_bytes),
+            None => array(self.rows.iter(), most_bytes),
+        }
+    }
+
+    /// Whether it is up to date, and has reached this bound, which is JSON.
+    pub fn has_reached(&self, until: &str) -> Result<bool, Refusal> {
+        let is_reached = match self.query.bound(until)? {
+            Bound::Number(bound) => self.rows.iter().any(|(row, _)| {
+                let order = number::compare_values(row, &bound);
+                if self.query.function() == Some(Function::Min) { order.is_le() } else { order.is_ge() }
+            }),
+            Bound::Elements(rows) => rows.into_iter().all(|row| self.rows.count(&row.into()) > 0),
+            Bound::Value(_) => false,
+        };
+        Ok(is_reached && !self.is_behind())
+    }
+}
+
+fn array<'r>(rows: impl Iterator<Item = (&'r Row, i64)>, most_bytes: usize) -> Result<String, Refusal> {
+    let mut json = "[".to_owned();
+    for row in rows.flat_map(|(row, count)| (0..count).map(move |_| row)) {
+        if json.len() + row.len() + 2 > most_bytes {
+            return Err(Refusal::AnswerTooLarge);
+        }
+        json.extend([if json.len() > 1 { "," } else { "" }, row]);
+    }
+    Ok(json + "]")
+}
