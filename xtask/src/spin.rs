@@ -23,14 +23,15 @@ const GUEST: &str = "dayfly-spin";
 const TEMPLATES: &str = "hosts/spin/templates";
 const TEMPLATE_FILES: [&str; 2] = ["spin.toml", "spinapp.yaml"];
 
-/// All that a guest may import: the replica, what Spin gives a component, and of HTTP the serving side only.
-pub const GUEST_IMPORTS: [&str; 8] = [
+/// All that a guest may import: the replica, what Spin gives a component, and HTTP, whose client makes the calls of triggers.
+pub const GUEST_IMPORTS: [&str; 9] = [
     "dayfly:replica",
     "spin:key-value",
     "spin:variables",
     // The standard error, for whoever runs it; the bindings bring its neighbours.
     "wasi:cli",
     "wasi:clocks",
+    "wasi:http/client",
     "wasi:http/types",
     "wasi:random",
     "wasi:sockets",

@@ -35,7 +35,7 @@ const TEST_THREADS_MIN: usize = 4;
 const LANES: usize = 2;
 
 /// The packages that are tested natively, without wasmtime: in the profile with overflow checks and debug assertions.
-const NATIVELY_TESTED: [&str; 9] = [
+const NATIVELY_TESTED: [&str; 10] = [
     "dayfly-core",
     "dayfly-model",
     "dayfly-keys",
@@ -45,6 +45,7 @@ const NATIVELY_TESTED: [&str; 9] = [
     "dayfly-driver",
     "dayfly-pages",
     "dayfly-shelf",
+    "dayfly-signature",
 ];
 
 /// They are a workspace of their own, which nothing else compiles.

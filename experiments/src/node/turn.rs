@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dayfly_driver::Task;
+use dayfly_driver::{Task, awaits_lease};
 use dayfly_engine::contract::Receipt;
 use dayfly_engine::{CallError, Cause, Instance, Lost, VirtualWorld};
 
@@ -124,6 +124,8 @@ impl Node {
             }
             Task::Invoke(Asked::Invocation(invocation)) => return self.answer(*invocation, counter),
             Task::Invoke(Asked::Look) => return self.look(counter),
+            // Takes no time, and stands in no trace.
+            Task::Reconnected => return self.instance.as_mut().map_or(Ok(()), Instance::reconnected),
             Task::Connect => {
                 self.links += 1;
                 self.link = Some(self.links);
@@ -169,13 +171,18 @@ impl Node {
 
     fn answer(&mut self, invocation: Invocation, counter: &Counter) -> Result<(), Lost> {
         let Invocation { id, request, wants_body, follow } = invocation;
-        let Some(request) = request else {
+        let Some(mut request) = request else {
             let answer = Answer { id, status: 0, body: Vec::new(), applied: self.busy_until, token: None };
             self.put(self.busy_until, Deed::Answer(Box::new(answer)));
             return Ok(());
         };
         self.trace.number(digest(request.path.as_bytes()) ^ digest(&request.body));
         let mut response = self.call(Call::Invoke, id, |instance| instance.invoke(&request))?;
+        if awaits_lease(&response.headers, &mut request.headers) {
+            let invocation = Invocation { id, request: Some(request), wants_body, follow };
+            self.driver.park(Asked::Invocation(Box::new(invocation)), self.busy_until.into());
+            return self.take(response.effects, counter);
+        }
         let is_token = |(name, _): &&(String, String)| name == "dayfly-context";
         let token = response
             .headers

@@ -13,6 +13,7 @@ use crate::backoff::Backoff;
 use crate::frames::Frames;
 use crate::host::{Effects, FrameId, Host, Now, Receipt, Timestamp, Verdict};
 use crate::messages::Messages;
+use crate::parked::Parked;
 use crate::parting::Parting;
 use crate::policy::{Grant, Lease, Policy};
 use crate::saves::Saves;
@@ -70,6 +71,8 @@ pub struct Driver<H: Host> {
     link: LinkState,
     /// The host has a link, or an attempt to get one, that it has not been told to end.
     is_attached: bool,
+    /// A link was lost, and the component has not been told.
+    has_lost_link: bool,
     backoff: Backoff,
     /// Where the turn has got to.
     step: usize,
@@ -106,6 +109,8 @@ pub struct Driver<H: Host> {
     wakes: u64,
     /// How many writes were not with the broker when that was counted last.
     unsent: usize,
+    /// The host waits for the answer to a call of a trigger.
+    is_calling: bool,
 
     frames: Frames,
     answers: Answers<H::Answer>,
@@ -116,6 +121,7 @@ pub struct Driver<H: Host> {
     log: VecDeque<(Vec<H::Body>, bool)>,
     requests: VecDeque<H::Request>,
     looks: VecDeque<H::Request>,
+    parked: Parked<H::Request>,
 }
 
 impl<H: Host> Driver<H> {
@@ -126,6 +132,7 @@ impl<H: Host> Driver<H> {
             phase: Phase::Frozen,
             link: LinkState::Down(now.steady),
             is_attached: false,
+            has_lost_link: false,
             backoff: Backoff::default(),
             step: 0,
             actions: VecDeque::new(),
@@ -147,6 +154,7 @@ impl<H: Host> Driver<H> {
             is_reading_log: false,
             wakes: 0,
             unsent: 0,
+            is_calling: false,
             frames: Frames::default(),
             answers: Answers::default(),
             saves: Saves::new(policy.save_every, now.steady),
@@ -155,6 +163,7 @@ impl<H: Host> Driver<H> {
             log: VecDeque::new(),
             requests: VecDeque::new(),
             looks: VecDeque::new(),
+            parked: Parked::default(),
         }
     }
 
@@ -236,6 +245,7 @@ impl<H: Host> Driver<H> {
 
     /// The link is gone, or an attempt to make one has failed. `chance` is drawn from 0 to 1.
     pub fn unlinked(&mut self, chance: f64, now: Now) {
+        self.has_lost_link |= self.is_linked();
         let pause = if self.policy.is_model { Duration::ZERO } else { self.backoff.pause(chance) };
         self.forget_link(now.steady + pause);
         if self.policy.log_over_link {
@@ -244,6 +254,11 @@ impl<H: Host> Driver<H> {
         if let Phase::Parting(parting) = &mut self.phase {
             parting.farewell_is_due = false;
         }
+    }
+
+    /// The broker did not confirm the end of a link, so it may still hold messages for it.
+    pub fn abandoned_link(&mut self) {
+        self.has_lost_link = true;
     }
 
     /// What came over the link and was not taken in comes again; what was published may or may not have arrived.
@@ -314,6 +329,19 @@ impl<H: Host> Driver<H> {
         self.answers.add(id, now.steady + self.policy.confirm, answer);
     }
 
+    /// A request [awaits a lease](crate::awaits_lease): it comes again as a task whenever the component may have its answer. It is dropped
+    /// when the awake period ends, or after 10 s; the host then tells its client that nothing was applied.
+    pub fn park(&mut self, request: H::Request, now: Now) {
+        if self.is_awake() {
+            self.parked.add(request, now.steady);
+        }
+    }
+
+    /// Whether the host waits for the answer to a call of a trigger. That prolongs an awake period as an invocation does.
+    pub fn calling(&mut self, is_calling: bool) {
+        self.is_calling = is_calling;
+    }
+
     /// Forgets answers that nobody waits for any more.
     pub fn retain_answers(&mut self, is_wanted: impl FnMut(&H::Answer) -> bool) {
         self.answers.retain(is_wanted);
@@ -377,6 +405,8 @@ impl<H: Host> Driver<H> {
         let was_complete = self.awake_until.is_some() && self.serves_anyone;
         let parting = Parting::new(leaves, patience, self.policy.settle, self.is_linked(), was_complete);
         self.phase = Phase::Parting(parting);
+        // The component gives up their leases.
+        self.parked = Parked::default();
         if !self.is_linked() && !self.policy.is_model {
             // An attempt that is under way may be in a long pause.
             (self.backoff, self.link) = (Backoff::in_haste(), LinkState::Down(now.steady));
@@ -468,7 +498,7 @@ impl<H: Host> Driver<H> {
 
     /// How many answers are owed.
     pub fn unanswered(&self) -> usize {
-        self.answers.len() + self.messages.waiting()
+        self.answers.len() + self.messages.waiting() + self.parked.len()
     }
 
     /// How many writes were not with the broker when an awake period last ended; counted on until it has.

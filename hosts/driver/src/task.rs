@@ -18,8 +18,11 @@ pub enum Task<H: Host> {
     Receive(Vec<H::Body>),
     /// Call `checkpoint.replay`; the second says whether these are the last ones.
     Replay(Vec<H::Body>, bool),
-    /// Call `api.invoke`, and answer; if the answer is to wait for a frame, give it to [`crate::Driver::answer_after`].
+    /// Call `api.invoke`, and answer; if the answer is to wait for a frame, give it to [`crate::Driver::answer_after`]. If it
+    /// [awaits a lease](crate::awaits_lease), give the request to [`crate::Driver::park`] instead.
     Invoke(H::Request),
+    /// Call `leases.reconnected`, if the component has it.
+    Reconnected,
     /// Call `bursts.send`, if the component has it.
     SendBurst,
     /// Ask the component how many writes are not with the broker (`unsettled` in `GET /v1/status`), and give the number to

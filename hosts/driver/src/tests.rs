@@ -1,5 +1,7 @@
 //! The driver in virtual time: what it asks for when something happens.
 
+mod leases;
+
 use std::time::Duration;
 
 use dayfly_amqp::Source;
@@ -37,6 +39,8 @@ struct Rig {
     unsent: usize,
     /// The frame that the next write is to wait for.
     after: Option<FrameId>,
+    /// The requests that get no lease yet.
+    leasing: Vec<&'static str>,
 }
 
 const POLICY: Policy = Policy {
@@ -67,7 +71,7 @@ impl Rig {
             done_with: 0,
         };
         let now = Now { wall: Duration::from_millis(EPOCH_MS), steady: Duration::ZERO };
-        Self { driver: Driver::new(policy, now), now_ms: 0, effects, unsent: 0, after: None }
+        Self { driver: Driver::new(policy, now), now_ms: 0, effects, unsent: 0, after: None, leasing: Vec::new() }
     }
 
     /// One whose life has begun, over a link.
@@ -120,6 +124,11 @@ impl Rig {
             Task::Receive(bodies) => format!("receive {}", bodies.len()),
             Task::Replay(bodies, end) => format!("replay {} {end}", bodies.len()),
             Task::SendBurst => "send burst".to_owned(),
+            Task::Invoke(request) if self.leasing.contains(&request) => {
+                self.driver.park(request, self.now());
+                format!("park {request}")
+            }
+            Task::Reconnected => return "reconnected".to_owned(),
             Task::Invoke(request) => {
                 if let Some(id) = self.after.take() {
                     self.driver.answer_after(id, request, self.now());
@@ -283,7 +292,7 @@ fn what_was_under_way_over_a_link_that_broke_has_failed_once_there_is_another() 
     // A lease that is renewed meanwhile is announced when somebody can hear it.
     assert_eq!(rig.later(5_000), ["wake 1015300"]);
     rig.driver.linked(0, rig.now());
-    assert_eq!(rig.turn(), ["wake 1015300", "unconfirmed one", "settle 1"]);
+    assert_eq!(rig.turn(), ["wake 1015300", "reconnected", "unconfirmed one", "settle 1"]);
     // The broker has spoken, so it is there.
     rig.driver.settled([], rig.now());
     rig.driver.unlinked(0.0, rig.now());
@@ -378,7 +387,7 @@ fn a_freeze_without_a_link_makes_one_if_there_is_something_to_send() {
     rig.turn();
     assert_eq!(rig.later(100)[0], "connect");
     rig.driver.linked(0, rig.now());
-    assert_eq!(rig.turn(), ["settle 1", "suspend", "count unsent"]);
+    assert_eq!(rig.turn(), ["reconnected", "settle 1", "suspend", "count unsent"]);
     // Someone wants it awake.
     rig.driver.hurry(rig.now());
     assert!(!rig.later(499).contains(&"disconnect".to_owned()));
@@ -492,7 +501,7 @@ fn a_log_that_is_read_over_the_link_is_read_anew_over_the_next() {
         rig.later(50);
         assert_eq!(rig.driver.is_reading_log(), !log_over_link);
         rig.driver.linked(0, rig.now());
-        assert_eq!(rig.turn(), ["read log"][..usize::from(log_over_link)]);
+        assert_eq!(rig.turn(), ["reconnected", "read log"][..=usize::from(log_over_link)]);
     }
 }
 

@@ -5,6 +5,7 @@
 //! delivery, no acknowledgement.
 
 mod archived;
+mod calling;
 mod connection;
 mod counters;
 mod moving;
@@ -18,12 +19,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dayfly_driver::{Action, Backoff, Driver, Policy, Task, Watch};
+use dayfly_driver::{Action, Backoff, Driver, Policy, Task, Watch, awaits_lease};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::archived::{Archived, Step, next_step};
+use self::calling::{Called, next_called};
 use self::connection::{Attaching, attached, next_event};
 pub(crate) use self::counters::Counters;
 pub use self::counters::{Latency, Received, Sent, Traffic, Volume};
@@ -164,6 +167,8 @@ pub(crate) struct Drive {
     /// None without an object store, and from a start anew until that is read again.
     archived: Option<Archived>,
     watches: Watches,
+    /// The calls of triggers that are under way. One that ends during a freeze is settled after the thaw.
+    calls: JoinSet<Called>,
 }
 
 /// What a turn of the loop is about.
@@ -175,6 +180,7 @@ enum Turn {
     Read(Read),
     Saved((u64, Result<(), VaultError>)),
     Archive(Step),
+    Called(Called),
     Due,
 }
 
@@ -239,6 +245,7 @@ impl Drive {
             storing: Storing::default(),
             archived: None,
             watches: Watches::default(),
+            calls: JoinSet::new(),
         };
         drive.take(effects);
         drive
@@ -272,6 +279,7 @@ impl Drive {
             self.tidy_if_due()?;
             self.save_if_awaited()?;
             self.tell_watchers()?;
+            self.begin_calls()?;
             self.tell();
             if !self.driver.is_waking() && !self.driver.is_parting() {
                 self.answer_waiting();
@@ -299,6 +307,7 @@ impl Drive {
                 read = next_read(self.reading.as_mut()) => Turn::Read(read),
                 saved = saved(self.saving.as_mut()) => Turn::Saved(saved),
                 step = next_step(self.archived.as_mut()), if !self.driver.is_waking() => Turn::Archive(step),
+                called = next_called(&mut self.calls), if !self.driver.is_waking() => Turn::Called(called),
                 () = sleep_until(wait_until) => Turn::Due,
             };
             self.notice_gap().await;
@@ -323,6 +332,7 @@ impl Drive {
                     self.step(step)?;
                     self.expect(Duration::ZERO);
                 }
+                Turn::Called(called) => self.settle_call(called)?,
                 Turn::Due => {
                     self.driver.retain_answers(Waiting::is_there);
                     self.carry_out().await?;
@@ -435,6 +445,7 @@ impl Drive {
                     self.take(effects);
                 }
                 Task::Invoke(asked) => self.invoke(asked)?,
+                Task::Reconnected => self.instance.reconnected()?,
                 Task::SendBurst => {
                     if let Some(effects) = self.instance.send_burst()? {
                         self.take(effects);
@@ -448,8 +459,10 @@ impl Drive {
                 Task::Connect => self.begin_attaching(),
                 Task::Disconnect => {
                     self.attaching = None;
-                    if let Some(link) = self.link.take() {
-                        let _ = timeout(self.options.lease.freeze_patience(), link.detach()).await;
+                    if let Some(link) = self.link.take()
+                        && timeout(self.options.lease.freeze_patience(), link.detach()).await.is_err()
+                    {
+                        self.driver.abandoned_link();
                     }
                     self.expect(Duration::ZERO);
                 }
@@ -487,10 +500,16 @@ impl Drive {
     /// Carries out what a call asked for.
     fn take(&mut self, effects: Effects) {
         if effects.started_anew {
-            self.forget_stored();
+            self.forget_former_life();
         }
         self.driver.take(effects.into(), self.clock.now());
         self.act();
+    }
+
+    fn forget_former_life(&mut self) {
+        self.forget_stored();
+        // The ids of its calls may be given again.
+        self.calls = JoinSet::new();
     }
 
     fn act(&mut self) {
@@ -520,7 +539,7 @@ impl Drive {
         }
     }
 
-    fn invoke(&mut self, Asked { request, reply, taken }: Asked) -> Result<(), End> {
+    fn invoke(&mut self, Asked { mut request, reply, taken }: Asked) -> Result<(), End> {
         let answer = match reply {
             Reply::Once(answer) => answer,
             Reply::Changes(answers) => {
@@ -540,10 +559,18 @@ impl Drive {
         let mut response = self.instance.invoke(&request)?;
         self.complete_status(&request, &mut response);
         let effects = std::mem::replace(&mut response.effects, nothing());
+        if awaits_lease(&response.headers, &mut request.headers) {
+            if let Some(taken) = &taken {
+                taken.store(false, Ordering::SeqCst);
+            }
+            self.driver.park(Asked { request, reply: Reply::Once(answer), taken }, self.clock.now());
+            self.take(effects);
+            return Ok(());
+        }
         let confirm = if taken.is_some() { self.options.confirm } else { Confirm::Local };
         let awaits_save = confirm == Confirm::Stored && is_written(&request, &response);
         if effects.started_anew {
-            self.forget_stored();
+            self.forget_former_life();
         }
         let answer = if awaits_save { self.once_stored(answer) } else { answer };
         match response.after.filter(|_| confirm != Confirm::Local) {

@@ -7,6 +7,7 @@ use wasmtime::component::{self, Func, TypedFunc};
 use wasmtime::{Engine, Store};
 
 use crate::access::{Keys, Pass};
+use crate::calls::{Call, CallReply};
 use crate::contract::{self, Config, Effects, Part, Receipt, Request, Response, Saved, Started};
 use crate::guest::Guest;
 use crate::limits::Limits;
@@ -33,6 +34,8 @@ pub struct Instance {
     changed: Option<TypedFunc<(), (Vec<u64>,)>>,
     /// `access.check`, once it has keys.
     check: Option<Func>,
+    /// `calls.take`, once it may call some hosts.
+    take_calls: Option<TypedFunc<(), (Vec<Call>,)>>,
     lost: Option<Lost>,
 }
 
@@ -86,9 +89,17 @@ impl Instance {
             Ok((instance, replica, send_burst.map(|send| send.typed(&store)).transpose()?))
         });
         match made {
-            Ok((instance, replica, send_burst)) => {
-                Ok(Self { store, instance, replica, overlay: None, send_burst, changed: None, check: None, lost: None })
-            }
+            Ok((instance, replica, send_burst)) => Ok(Self {
+                store,
+                instance,
+                replica,
+                overlay: None,
+                send_burst,
+                changed: None,
+                check: None,
+                take_calls: None,
+                lost: None,
+            }),
             Err(error) => {
                 let mut lost = store.data().diagnose(&error);
                 if lost.cause == Cause::Trapped {
@@ -233,6 +244,39 @@ impl Instance {
     /// Looked up when it is wanted: most replicas are never watched.
     fn function_of_changes(&mut self, name: &str) -> Option<Func> {
         function(&mut self.store, &self.instance, "dayfly:replica/changes@0.1.0", name).filter(|_| self.lost.is_none())
+    }
+
+    /// `leases.reconnected`. A component that is earlier than that has no leases.
+    pub fn reconnected(&mut self) -> Result<(), Lost> {
+        let reconnected = function(&mut self.store, &self.instance, "dayfly:replica/leases@0.1.0", "reconnected");
+        let Some(reconnected) = reconnected else { return Ok(()) };
+        self.call(|store, _| reconnected.typed::<(), ()>(&*store)?.call(store, ()))
+    }
+
+    /// `calls.allow`, before [`Self::start`] or [`Self::unpack`]. A component that is earlier than that calls nobody.
+    pub fn allow_calls(&mut self, hosts: &str) -> Result<(), CallError> {
+        let (Some(allow), Some(take)) = (self.function_of_calls("allow"), self.function_of_calls("take")) else {
+            return Ok(());
+        };
+        self.take_calls = Some(self.call(|store, _| take.typed(store))?);
+        let (outcome,): (Result<(), String>,) = self.call(|store, _| allow.typed(&*store)?.call(store, (hosts,)))?;
+        outcome.map_err(CallError::Refused)
+    }
+
+    /// `calls.take`; none before [`Self::allow_calls`].
+    pub fn take_calls(&mut self) -> Result<Vec<Call>, Lost> {
+        let Some(take) = self.take_calls else { return Ok(Vec::new()) };
+        self.call(|store, _| Ok(take.call(store, ())?.0))
+    }
+
+    /// `calls.settle`.
+    pub fn settle_call(&mut self, id: u64, outcome: Result<CallReply, String>) -> Result<Effects, Lost> {
+        let settle = self.function_of_calls("settle").ok_or_else(|| unfit("it settles no calls".to_owned()))?;
+        self.call(|store, _| Ok(settle.typed::<_, (Effects,)>(&*store)?.call(store, (id, outcome))?.0))
+    }
+
+    fn function_of_calls(&mut self, name: &str) -> Option<Func> {
+        function(&mut self.store, &self.instance, "dayfly:replica/calls@0.1.0", name).filter(|_| self.lost.is_none())
     }
 
     /// `access.set-keys`. An instance that does not take them must not be used.

@@ -11,6 +11,7 @@ pub mod broker;
 pub mod bus;
 #[cfg(feature = "compiler")]
 mod cache;
+pub mod calls;
 pub mod checkpoint;
 pub mod contract;
 mod drive;
@@ -35,6 +36,7 @@ pub use archive::Objects;
 pub use artefact::Artefact;
 pub use broker::{Attachment, Broker, BrokerError, Delivery, Link, LinkEvent, LogReader, Source};
 pub use bus::{Bus, BusConfig, BusLink, BusStats, Faults};
+pub use calls::{Call, CallReply, Calls};
 pub use checkpoint::{DirectoryVault, FolderLock, Loaded, MemoryVault, Vault, VaultError, first_name};
 pub use dayfly_amqp::Secret;
 pub use drive::{Latency, Received, Sent, Traffic, Volume, Watched};

@@ -14,7 +14,7 @@ pub struct Limits {
     /// How many instances may live at once: 1 to 100,000. Address space is set aside for all of them, memory is not.
     pub instances: u32,
     /// The most memory an instance may have, in bytes: 1 MiB to 4 GiB, rounded up to 64 KiB. `config.store-bytes` says
-    /// that it should be three times that. Instances times this must fit the address space: 64 TiB. Up to about 16,000
+    /// that it should be four times that. Instances times this must fit the address space: 64 TiB. Up to about 16,000
     /// instances, calls are a third faster, whatever this is: each then has all that a guest can address set aside.
     pub memory_bytes: u64,
     /// How long one call may run before its instance is lost, in milliseconds: 10 to 60,000. A call whose thread was
@@ -24,10 +24,10 @@ pub struct Limits {
 }
 
 impl Default for Limits {
-    /// 1,000 instances, 192 MiB each (three times the usual `store-bytes`), ten seconds a call: on a slow machine a call may take
+    /// 1,000 instances, 256 MiB each (four times the usual `store-bytes`), ten seconds a call: on a slow machine a call may take
     /// more than one where the state is large, and the instance that is lost then may be the last that is complete.
     fn default() -> Self {
-        Self { instances: 1_000, memory_bytes: 192 << 20, call_ms: 10_000 }
+        Self { instances: 1_000, memory_bytes: 256 << 20, call_ms: 10_000 }
     }
 }
 

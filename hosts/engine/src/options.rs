@@ -5,6 +5,7 @@ use std::sync::Arc;
 pub use dayfly_driver::{Grant, Lease};
 
 use crate::archive::Objects;
+use crate::calls::Calls;
 use crate::checkpoint::Vault;
 use crate::contract::Config;
 
@@ -54,6 +55,8 @@ pub struct ReplicaOptions {
     pub save_every_ms: u64,
     /// Keeps the cluster from folding while this replica is a member.
     pub hold_folding: bool,
+    /// None: its triggers call nobody.
+    pub calls: Option<Calls>,
 }
 
 impl ReplicaOptions {
@@ -74,6 +77,7 @@ impl ReplicaOptions {
             objects: None,
             save_every_ms: 10_000,
             hold_folding: false,
+            calls: None,
         }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dayfly_driver::forget_lease;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 
@@ -21,7 +22,8 @@ use crate::world::World;
 /// Why an invocation has no answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InvokeError {
-    /// The replica ended before it took the request, or is frozen and not to be woken by it: nothing was applied.
+    /// The replica ended before it took the request, or is frozen and not to be woken by it, or its awake period ended while the
+    /// request waited for a lease: nothing was applied.
     NotTaken,
     /// The replica ended after it took the request: a write may or may not have been applied.
     InDoubt,
@@ -121,10 +123,14 @@ impl Replica {
         if options.hold_folding {
             instance.hold_folding().map_err(StartError::Instance)?;
         }
-        let started = instance.start(&options.config).map_err(|error| match error {
-            CallError::Refused(reason) => StartError::Config(reason),
+        let failed = |setting: &str, error| match error {
+            CallError::Refused(reason) => StartError::Config(format!("{setting}{reason}")),
             CallError::Lost(lost) => StartError::Instance(lost),
-        })?;
+        };
+        if let Some(calls) = &options.calls {
+            instance.allow_calls(&calls.hosts).map_err(|error| failed("trigger-hosts: ", error))?;
+        }
+        let started = instance.start(&options.config).map_err(|error| failed("", error))?;
         let attachment = Attachment { name: started.name.clone(), retention_ms: options.config.retention_ms };
         // Declared before the first frame is published, and consumed from then on: what comes while it is filled waits.
         let link = broker.attach(attachment.clone()).await.map_err(StartError::Broker)?;
@@ -170,7 +176,8 @@ impl Replica {
 
     /// Has it answer a request; a frozen one is woken for it, unless its lease is [`Lease::Granted`]. A write is answered
     /// as [`ReplicaOptions::confirm`] says.
-    pub async fn invoke(&self, request: Request) -> Result<Response, InvokeError> {
+    pub async fn invoke(&self, mut request: Request) -> Result<Response, InvokeError> {
+        forget_lease(&mut request.headers);
         let (answer, answered) = oneshot::channel();
         let taken = Arc::new(AtomicBool::new(false));
         let command = Command::Invoke { request, answer, taken: Arc::clone(&taken) };

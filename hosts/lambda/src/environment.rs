@@ -38,6 +38,8 @@ pub struct Environment {
     pub bucket: Option<Arc<Bucket>>,
     pub save_every: Duration,
     pub hold_folding: bool,
+    /// The hosts that triggers may call, which the component checks.
+    pub trigger_hosts: Option<String>,
     /// Whether a write waits for others only while an earlier one is under way: unless it is said for how long.
     pub prompt: bool,
     /// For how long a request waits until the replica has the whole database, before it is answered from a part.
@@ -128,6 +130,7 @@ impl Environment {
             bucket,
             save_every,
             hold_folding,
+            trigger_hosts: variables.get("DAYFLY_TRIGGER_HOSTS"),
             prompt: burst_ms.is_none(),
             fill,
             linger,

@@ -32,6 +32,8 @@ const ANSWER_TIME: Duration = Duration::from_millis(500);
 const STREAM_MAX: Duration = Duration::from_secs(25);
 /// A browser is to connect again at once: each connection brings one event.
 const RETRY_AT_ONCE: &[u8] = b"retry: 10\n\n";
+/// How long before the end of its time to linger a replica is asked whether triggers need more.
+const TRIGGERS_AHEAD: Duration = Duration::from_millis(400);
 /// How many invocations are remembered as answered. Lambda has one at a time.
 const ANSWERED_MAX: usize = 64;
 /// How long before its deadline the extension gives an invocation up, frozen replica or not.
@@ -207,15 +209,7 @@ impl Host {
         let half = Duration::from_millis(until_ms.saturating_sub(began_ms) / 2);
         let rest = half.saturating_sub(Duration::from_millis(now_ms().saturating_sub(began_ms)));
         let complete = present.complete(rest).await;
-        let request = Request {
-            method: "GET".into(),
-            path: "/v1/status".into(),
-            query: String::new(),
-            headers: vec![],
-            body: vec![],
-        };
-        let status = timeout(rest.max(Duration::from_secs(1)), present.replica.peek(request)).await.ok().flatten();
-        let status: Value = status.and_then(|status| serde_json::from_slice(&status.body).ok()).unwrap_or_default();
+        let status = timeout(rest.max(Duration::from_secs(1)), present.status()).await.unwrap_or_default();
         Ok(json!({
             "replica": present.replica.name(),
             "complete": complete,
@@ -293,6 +287,10 @@ impl Host {
         let Ok(Some(present)) = timeout_at(deadline, self.life.present()).await else { return };
         if let Linger::For(_) = self.linger {
             let until = instant(self.lingers_until_ms.load(Ordering::SeqCst)).min(deadline);
+            // Before the replica begins to freeze by itself.
+            if !present.frozen(until.checked_sub(TRIGGERS_AHEAD).unwrap_or(until)).await {
+                present.finish_triggers(deadline).await;
+            }
             if !present.frozen(until).await {
                 present.freeze(LEAVE_PATIENCE, deadline).await;
             }

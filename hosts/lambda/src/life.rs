@@ -10,8 +10,9 @@ use dayfly_engine::{
     AmqpBroker, Broker, BrokerError, Ended, Grant, InvokeError, Lease, Objects, Phase, Replica, ReplicaOptions, Report,
     Runtime, SystemWorld,
 };
+use serde_json::Value;
 use tokio::sync::{Mutex, watch};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
 use crate::environment::Environment;
@@ -25,6 +26,10 @@ const FREEZE_MARGIN_MS: u64 = 250;
 const DETACH_MAX: Duration = Duration::from_millis(FREEZE_MARGIN_MS);
 /// How long a freeze waits for a broker that takes nothing, where the answer waits for the freeze.
 const FREEZE_PATIENCE: Duration = Duration::from_secs(2);
+/// For how much longer triggers keep a replica awake whose time is over: for one call, and the broker's round trips around it.
+const TRIGGERS_MAX: Duration = Duration::from_secs(15);
+/// How often it is asked meanwhile whether they are done.
+const TRIGGERS_LOOK: Duration = Duration::from_millis(50);
 const CONFIRM_MS: u64 = 10_000;
 
 pub struct Life {
@@ -65,6 +70,34 @@ impl Present {
         let patience = patience.min(deadline.saturating_duration_since(Instant::now()).saturating_sub(DETACH_MAX));
         // Where even that is too long, the platform freezes it in the midst, and it goes on after the thaw.
         let _ = timeout_at(deadline, self.replica.suspend_within(patience)).await;
+    }
+
+    /// Keeps it awake while a trigger is about to fire or makes a call. That prolongs its awake period, so the caller has to freeze it
+    /// afterwards.
+    pub async fn finish_triggers(&self, deadline: Instant) {
+        let last = deadline.checked_sub(Duration::from_millis(DEADLINE_MARGIN_MS)).unwrap_or(deadline);
+        let left = TRIGGERS_MAX.min(last.saturating_duration_since(Instant::now()));
+        let mut is_prolonged = false;
+        let finished = async {
+            while self.status().await["triggers"]["due"].as_u64() > Some(0) && !self.replica.report().quiet {
+                if !std::mem::replace(&mut is_prolonged, true) {
+                    self.replica.grant(Grant { until_ms: now_ms() + left.as_millis() as u64, quiet_ms: None }).await;
+                }
+                sleep(TRIGGERS_LOOK).await;
+            }
+        };
+        // A trigger that is not done by then is left to the next replica that is awake.
+        if !left.is_zero() {
+            let _ = timeout(left, finished).await;
+        }
+    }
+
+    /// What the component tells of itself; null while it is frozen.
+    pub async fn status(&self) -> Value {
+        let (method, path) = ("GET".into(), "/v1/status".into());
+        let request = Request { method, path, query: String::new(), headers: vec![], body: vec![] };
+        let status = self.replica.peek(request).await;
+        status.and_then(|status| serde_json::from_slice(&status.body).ok()).unwrap_or_default()
     }
 
     pub fn tell_unsent(&self) {
@@ -150,6 +183,7 @@ impl Life {
             objects: self.environment.bucket.clone().map(|bucket| bucket as Arc<dyn Objects>),
             save_every_ms: self.environment.save_every.as_millis() as u64,
             hold_folding: self.environment.hold_folding,
+            calls: self.environment.trigger_hosts.clone().map(dayfly_caller::calls),
             prompt: self.environment.prompt,
             lease: Lease::Granted { first: grant, margin_ms: FREEZE_MARGIN_MS },
             ..ReplicaOptions::standing(self.environment.config.clone())
@@ -188,6 +222,8 @@ impl Life {
             present.complete(self.environment.fill.min(rest / 2)).await;
             match timeout_at(deadline, present.replica.invoke(request.clone())).await {
                 Ok(Ok(response)) => return Ok(response),
+                // The period ended while the request waited for a lease: another try would be cut off, and be in doubt.
+                Ok(Err(InvokeError::NotTaken)) if now_ms() + 2 * FREEZE_MARGIN_MS >= grant.until_ms => break,
                 Ok(Err(InvokeError::NotTaken)) => {}
                 Ok(Err(InvokeError::InDoubt)) | Err(_) => return Err(NoAnswer::InDoubt),
             }
@@ -205,6 +241,7 @@ impl Life {
     /// Freezes the replica as [`Present::freeze`] does, if there is one that is awake, while a client waits for its answer.
     pub async fn freeze(&self, deadline: Instant) {
         if let Ok(Some(present)) = timeout_at(deadline, self.present()).await {
+            present.finish_triggers(deadline).await;
             present.freeze(FREEZE_PATIENCE, deadline).await;
             present.tell_unsent();
         }

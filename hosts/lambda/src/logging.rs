@@ -22,7 +22,10 @@ pub fn start(logging: &Logging) {
         .with_target("lapin", amqp)
         // It logs each error that an event is answered with, without the request's id; the host does so with it.
         .with_target("lambda_runtime::layers::api_response", amqp)
+        // At `trace` it writes the paths and headers of the calls of triggers.
+        .with_target("ureq", LevelFilter::OFF)
         .with_target("bootstrap", level)
+        .with_target("dayfly_caller", level)
         .with_target("dayfly_engine", level);
     let registry = tracing_subscriber::registry().with(targets);
     if logging.json {

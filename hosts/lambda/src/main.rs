@@ -19,7 +19,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dayfly_engine::{Gate, Limits, Runtime};
+use dayfly_engine::{Gate, Limits, Runtime, SystemWorld};
 use lambda_runtime::service_fn;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{debug, error, warn};
@@ -120,13 +120,13 @@ fn prepare() -> Result<Host, Unfit> {
         return Err(bad(format!("{name} is missing: Lambda and its emulators set it")));
     }
     let environment = Environment::read(variable).map_err(bad)?;
-    // What wit/lifecycle.wit asks for: three times the store.
-    let memory_bytes = 3 * environment.config.store_bytes;
+    // What wit/lifecycle.wit asks for: four times the store.
+    let memory_bytes = 4 * environment.config.store_bytes;
     let limits = Limits { instances: INSTANCES, memory_bytes, ..Limits::default() };
     let given_mib = variable("AWS_LAMBDA_FUNCTION_MEMORY_SIZE").and_then(|mib| mib.parse::<u64>().ok());
     if let Some(given_mib) = given_mib.filter(|mib| *mib < memory_bytes >> 20) {
         warn!(
-            "the function has {given_mib} MiB, and a full store may take {} MiB: give it more, or a smaller \
+            "the function has {given_mib} MiB, and a full store with its views may take {} MiB: give it more, or a smaller \
              DAYFLY_STORE_MIB",
             memory_bytes >> 20
         );
@@ -136,6 +136,10 @@ fn prepare() -> Result<Host, Unfit> {
     let runtime = unsafe { Runtime::map(&folder, limits) };
     let runtime = runtime.map_err(|error| Unfit { kind: "Dayfly.Component", reason: error.to_string() })?;
     let runtime = runtime.with_keys(environment.keys.clone()).map_err(bad)?;
+    if let Some(hosts) = &environment.trigger_hosts {
+        let mut instance = runtime.instantiate(SystemWorld).map_err(|lost| bad(lost.to_string()))?;
+        instance.allow_calls(hosts).map_err(|error| bad(format!("DAYFLY_TRIGGER_HOSTS: {error}")))?;
+    }
     let gate = Gate::of(&runtime);
     if gate.is_none() {
         warn!("without DAYFLY_TOKEN_KEYS whoever may invoke this function can read, change and delete everything");

@@ -26,6 +26,8 @@ pub fn start(values: &Values, level: LevelFilter) {
     let targets = Targets::new()
         .with_default(others)
         .with_target("lapin", amqp)
+        // At `trace` it writes the paths and headers of the calls of triggers.
+        .with_target("ureq", LevelFilter::OFF)
         .with_target("dayfly", level)
         .with_target("dayfly_engine", level);
     let registry = tracing_subscriber::registry().with(targets);

@@ -22,7 +22,7 @@ use crate::client::Failure;
 use crate::settings::table::{
     ALLOW_HOST, ALLOW_ORIGIN, AWAKE_SECONDS, BROKER, BURST_MS, CA_FILE, CLUSTER, CLUSTER_KEYS, COMBINE_ABOVE,
     COMBINE_MS, CONFIRM, DATA, FRAME_KIB, HOLD_FOLDING, INBOX_MIB, LISTEN, LOG, LOG_MIB, QUEUE_TYPE, REPAIR_KIB,
-    RETENTION, SAVE_SECONDS, STORE_MIB, TOKEN_KEYS,
+    RETENTION, SAVE_SECONDS, STORE_MIB, TOKEN_KEYS, TRIGGER_HOSTS,
 };
 use crate::settings::{Origin, Values};
 
@@ -74,8 +74,8 @@ pub fn log_mib(values: &Values) -> u64 {
 }
 
 pub fn limits(config: &Config, instances: u32) -> Limits {
-    // What wit/lifecycle.wit asks for: three times the store.
-    Limits { instances, memory_bytes: 3 * config.store_bytes, ..Limits::default() }
+    // What wit/lifecycle.wit asks for: four times the store.
+    Limits { instances, memory_bytes: 4 * config.store_bytes, ..Limits::default() }
 }
 
 /// Compiles the component, for instances with the keys of the settings. One more than the limits say checks tokens.
@@ -98,6 +98,7 @@ pub fn options(values: &Values, config: Config) -> ReplicaOptions {
     let mut options = ReplicaOptions::standing(config);
     options.confirm = confirm(values);
     options.hold_folding = values.switch(&HOLD_FOLDING);
+    options.calls = values.list_given(&TRIGGER_HOSTS).map(|hosts| dayfly_caller::calls(hosts.join(",")));
     options.prompt = is_prompt(values);
     options.save_every_ms = (values.seconds(&SAVE_SECONDS) * 1_000.0) as u64;
     options

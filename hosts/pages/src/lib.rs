@@ -103,7 +103,7 @@ pub fn is_loopback(authority: &str) -> bool {
 /// not what is asked. `header` gives what the request has under a name.
 pub fn permission<'a>(method: &str, header: impl Fn(&str) -> Option<&'a str>) -> Option<Headers> {
     header("access-control-request-method").filter(|_| method == "OPTIONS")?;
-    let methods = ("access-control-allow-methods", "GET, HEAD, POST, DELETE".to_owned());
+    let methods = ("access-control-allow-methods", "GET, HEAD, POST, PUT, DELETE".to_owned());
     // For how long it need not ask again, in seconds: browsers remember it for two hours at most.
     let age = ("access-control-max-age", "7200".to_owned());
     let names = header("access-control-request-headers");

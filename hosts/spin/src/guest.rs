@@ -6,9 +6,11 @@
 //! millisecond.
 
 mod answer;
+mod calling;
 mod clock;
 mod drive;
 mod host;
+mod invoking;
 mod life;
 mod linger;
 mod link;
@@ -46,6 +48,8 @@ mod bindings {
                 import dayfly:replica/checkpoint@0.1.0;
                 import dayfly:replica/access@0.1.0;
                 import dayfly:replica/folding@0.1.0;
+                import dayfly:replica/leases@0.1.0;
+                import dayfly:replica/calls@0.1.0;
             }
         ",
         runtime_path: "spin_sdk::wit_bindgen::rt",
@@ -95,6 +99,7 @@ async fn handle(request: Request) -> Result<Response, Error> {
         headers: head.headers.iter().map(header).collect(),
         body,
     };
+    dayfly_driver::forget_lease(&mut request.headers);
     let mut expiry_ms = None;
     if settings.token_keys.is_some() {
         match access::check(&request) {

@@ -66,6 +66,12 @@ pub struct Settings {
     pub allow_origin: Vec<String>,
     /// Names by which the application may be asked; none: by all.
     pub allow_host: Vec<String>,
+    /// The hosts that triggers may call, which the component checks.
+    pub trigger_hosts: Option<String>,
+    /// With the two below: what triggers sign their invocations of AWS Lambda with.
+    pub aws_access_key_id: Option<String>,
+    pub aws_secret_access_key: Option<Secret>,
+    pub aws_session_token: Option<Secret>,
 }
 
 /// Seven days: no replica may be away for longer.
@@ -117,6 +123,10 @@ impl Settings {
             idle_ms: variables.number("idle_ms", 50, 3_600_000, 800)?,
             allow_origin: variables.list("allow_origin"),
             allow_host: variables.list("allow_host"),
+            trigger_hosts: variables.text("trigger_hosts"),
+            aws_access_key_id: variables.text("aws_access_key_id"),
+            aws_secret_access_key: variables.text("aws_secret_access_key").map(Secret::from),
+            aws_session_token: variables.text("aws_session_token").map(Secret::from),
         })
     }
 

@@ -23,7 +23,7 @@ spec:
       memory: 128Mi
     limits:
       cpu: 500m
-      # Three times `store_mib` for each instance that may run at once, and some for the rest.
+      # Four times `store_mib` for each instance that may run at once, and some for the rest.
       memory: 512Mi
   variables:
     - name: broker
@@ -46,6 +46,11 @@ spec:
       value: 10.0.0.0/8:5672
     - name: cluster
       value: main
+    # For triggers that call a URL: the hosts that the replica may call, and the one that Spin permits.
+    # - name: trigger_hosts
+    #   value: hooks.example.com
+    # - name: trigger_address
+    #   value: hooks.example.com
   # The pods' key-value store. As it is here each pod has its own, which goes with the pod: the state is then in the
   # replicas that are awake, in the broker's log if `log_mib` is set, and nowhere else. One for all pods outlives them:
   # runtimeConfig:

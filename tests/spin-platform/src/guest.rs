@@ -8,16 +8,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Result, anyhow};
-use axum::http::Request;
 use sha2::{Digest, Sha256};
 use wasmtime::component::{Component, InstancePre, Linker, ResourceTable};
 use wasmtime::{Config, Engine, Store};
 use wasmtime_wasi::p2::add_to_linker_async;
 use wasmtime_wasi::sockets::SocketAddrUse;
 use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
-use wasmtime_wasi_http::handler::Response;
-use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpCtx, WasiHttpCtxView, WasiHttpHooks, WasiHttpView};
+use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 
+use super::client::Client;
 use super::composition::compose;
 use super::interfaces::{self, Offered};
 use super::manifest::Application;
@@ -33,7 +32,7 @@ pub struct Guest {
     pub table: ResourceTable,
     wasi: WasiCtx,
     http: WasiHttpCtx,
-    no_client: NoClient,
+    client: Client,
 }
 
 impl WasiView for Guest {
@@ -44,24 +43,7 @@ impl WasiView for Guest {
 
 impl WasiHttpView for Guest {
     fn http(&mut self) -> WasiHttpCtxView<'_> {
-        WasiHttpCtxView { hooks: &mut self.no_client, table: &mut self.table, ctx: &mut self.http }
-    }
-}
-
-/// The interface of HTTP's client is there, since `spin-sdk` imports it, and every request is refused: hosts other than
-/// `tcp://` are not offered in `allowed_outbound_hosts`, so Spin would refuse it too.
-struct NoClient;
-
-type Sent = (Response, Box<dyn Future<Output = Result<(), Error>> + Send>);
-
-impl WasiHttpHooks for NoClient {
-    fn send_request(
-        &mut self,
-        _request: Request<WasiBody>,
-        _options: Option<RequestOptions>,
-        _end: Box<dyn Future<Output = Result<(), Error>> + Send>,
-    ) -> Box<dyn Future<Output = Result<Sent, Error>> + Send> {
-        Box::new(std::future::ready(Err(Error::HttpRequestDenied)))
+        WasiHttpCtxView { hooks: &mut self.client, table: &mut self.table, ctx: &mut self.http }
     }
 }
 
@@ -166,7 +148,7 @@ impl Template {
             table: ResourceTable::new(),
             wasi: wasi.build(),
             http: WasiHttpCtx::new(),
-            no_client: NoClient,
+            client: Client(Arc::clone(&self.allowed_hosts)),
         };
         let mut store = Store::new(self.pre.engine(), guest);
         // A guest that computes for long lets others run at each tick, as in Spin.

@@ -6,6 +6,7 @@
 //! alive is decided by the same code. What is not offered (other triggers, several components, outbound HTTP, files,
 //! further stores) is refused when an application is read.
 
+mod client;
 mod composition;
 mod front;
 mod guest;

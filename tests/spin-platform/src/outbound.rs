@@ -3,15 +3,18 @@
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result};
+use axum::http::Uri;
 
 /// The addresses of `allowed_outbound_hosts`, each `tcp://HOST:PORT`.
 ///
 /// As in Spin, what is compared is the address that is connected to: a name such as `localhost` is taken and never
-/// matches. `*` stands for any host or any port, `10.0.0.0/8` for a network. Other schemes are for Spin's own clients,
-/// which are not offered here.
+/// matches. `*` stands for any host or any port, `10.0.0.0/8` for a network. Entries of `http://` and `https://` are for the
+/// HTTP client, which compares names too, and takes the scheme's port if there is none. Spin's other clients are not offered here.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AllowedHosts {
     hosts: Vec<(Host, Option<u16>)>,
+    /// Scheme, host and port.
+    origins: Vec<(String, String, Option<u16>)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,13 +69,32 @@ fn number(address: IpAddr) -> u128 {
     }
 }
 
+fn usual_port(scheme: &str) -> Option<u16> {
+    [("http", 80), ("https", 443)].into_iter().find(|(known, _)| *known == scheme).map(|(_, port)| port)
+}
+
+fn origin(entry: &str) -> Option<(String, String, Option<u16>)> {
+    let (scheme, authority) = entry.split_once("://")?;
+    let usual = usual_port(scheme)?;
+    let (host, port) = match authority.rsplit_once(':') {
+        Some((host, "*")) => (host, None),
+        Some((host, port)) => (host, Some(port.parse().ok()?)),
+        None => (authority, Some(usual)),
+    };
+    (!host.is_empty() && !host.contains('/')).then(|| (scheme.to_owned(), host.to_owned(), port))
+}
+
 impl AllowedHosts {
     /// Reads the entries of a manifest, with their templates filled.
     ///
     /// # Errors
-    /// An entry is something else than `tcp://HOST:PORT`.
+    /// An entry is something else than `tcp://HOST:PORT` or `http(s)://HOST[:PORT]`.
     pub fn parse<'a>(entries: impl IntoIterator<Item = &'a str>) -> Result<Self> {
-        let hosts = entries.into_iter().map(|entry| {
+        let (origins, hosts): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.starts_with("http"));
+        let origins = origins.into_iter().map(|entry| {
+            origin(entry).with_context(|| format!("allowed_outbound_hosts: {entry:?}: expected http(s)://HOST[:PORT]"))
+        });
+        let hosts = hosts.into_iter().map(|entry| {
             let expected = || format!("allowed_outbound_hosts: {entry:?}: expected tcp://HOST:PORT");
             let (host, port) =
                 entry.strip_prefix("tcp://").and_then(|rest| rest.rsplit_once(':')).with_context(expected)?;
@@ -83,7 +105,17 @@ impl AllowedHosts {
             };
             Ok((host, port))
         });
-        Ok(Self { hosts: hosts.collect::<Result<_>>()? })
+        Ok(Self { hosts: hosts.collect::<Result<_>>()?, origins: origins.collect::<Result<_>>()? })
+    }
+
+    /// Whether a request may be sent there.
+    pub fn allow_request(&self, uri: &Uri) -> bool {
+        let (Some(scheme), Some(host)) = (uri.scheme_str(), uri.host()) else { return false };
+        let port = uri.port_u16().or(usual_port(scheme));
+        self.origins.iter().any(|(known_scheme, known_host, known_port)| {
+            let is_host = known_host.strip_prefix('*').map_or(known_host == host, |parent| host.ends_with(parent));
+            known_scheme == scheme && is_host && (known_port.is_none() || *known_port == port)
+        })
     }
 
     /// Whether this address may be connected to.
@@ -118,6 +150,22 @@ mod tests {
         // A name is not what is connected to.
         assert!(!allows("tcp://localhost:5672", "127.0.0.1:5672"));
         assert!(!AllowedHosts::default().allow("127.0.0.1:5672".parse().unwrap()));
+    }
+
+    #[test]
+    fn requests_are_compared_by_scheme_name_and_port() {
+        for (entry, good, bad) in [
+            ("https://a.example", "https://a.example:443/x", "https://a.example:8443/"),
+            ("https://a.example", "https://a.example/", "http://a.example:443/"),
+            ("http://*.a.example:81", "http://b.a.example:81/", "http://ba.example:81/"),
+            ("http://*:*", "http://127.0.0.1:1/", "https://127.0.0.1:1/"),
+        ] {
+            let allowed = AllowedHosts::parse([entry]).unwrap();
+            assert!(allowed.allow_request(&good.parse().unwrap()), "{good}");
+            assert!(!allowed.allow_request(&bad.parse().unwrap()), "{bad}");
+            assert!(!allowed.allow("127.0.0.1:1".parse().unwrap()), "{entry} is for no socket");
+        }
+        assert!(AllowedHosts::parse(["http://"]).is_err());
     }
 
     #[test]

@@ -29,6 +29,7 @@ impl<H: Host> Driver<H> {
                     retry,
                     self.tick_at(now),
                     self.answers.next(),
+                    self.parked.next().map(|at| at.max(now.steady)),
                     self.saves.next(),
                     self.period_end(now),
                 ])
@@ -98,6 +99,7 @@ impl<H: Host> Driver<H> {
             && self.unsettled() == 0
             && self.unanswered() == 0
             && self.requests.is_empty()
+            && !self.is_calling
             && !self.wants_log;
         is_idle.then(|| at.max(now.steady + self.held_until.saturating_sub(now.wall)))
     }

@@ -31,19 +31,22 @@ use Outcome::{Anew, Last, More, Next, Once, Over};
 type Step<H> = fn(&mut Driver<H>, Now) -> Outcome<H>;
 
 impl<H: Host> Driver<H> {
-    const STEPS: [Step<H>; 18] = [
+    const STEPS: [Step<H>; 21] = [
         Self::disconnect,
         Self::thaw,
         Self::connect,
         Self::wake_up,
         Self::start_anew,
         Self::announce,
+        Self::report_reconnection,
         Self::settle,
         Self::suspend_or_leave,
         Self::receive,
         Self::replay,
+        Self::ask_parked,
         Self::answer,
         Self::tick,
+        Self::ask_parked,
         Self::give_up_waiting,
         Self::show,
         Self::send_burst,
@@ -160,6 +163,11 @@ impl<H: Host> Driver<H> {
         }
     }
 
+    /// Before anything that came over the new link.
+    fn report_reconnection(&mut self, _: Now) -> Outcome<H> {
+        if self.is_linked() && std::mem::take(&mut self.has_lost_link) { Once(Task::Reconnected) } else { Next }
+    }
+
     fn settle(&mut self, _: Now) -> Outcome<H> {
         if self.is_linked() {
             self.receipts.extend(self.frames.fail_stale());
@@ -177,6 +185,7 @@ impl<H: Host> Driver<H> {
                 }
             }
         }
+        self.parked.note_change();
         Once(Task::Settle(receipts))
     }
 
@@ -197,6 +206,7 @@ impl<H: Host> Driver<H> {
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.left = catch_up.left.saturating_sub(from_inbox);
         }
+        self.parked.note_change();
         More(Task::Receive(bodies))
     }
 
@@ -205,6 +215,12 @@ impl<H: Host> Driver<H> {
         let Some((bodies, end)) = self.log.pop_front_if(|_| is_awake) else { return Next };
         self.is_reading_log = !end;
         More(Task::Replay(bodies, end))
+    }
+
+    fn ask_parked(&mut self, now: Now) -> Outcome<H> {
+        let Some(request) = self.parked.take(now.steady) else { return Next };
+        self.idle_since = now.steady;
+        More(Task::Invoke(request))
     }
 
     fn answer(&mut self, now: Now) -> Outcome<H> {
@@ -236,6 +252,7 @@ impl<H: Host> Driver<H> {
         }
         // The tick that was asked for is this one.
         (self.next_tick, self.is_ticking) = (None, true);
+        self.parked.note_change();
         Once(Task::Tick)
     }
 
@@ -286,6 +303,11 @@ impl<H: Host> Driver<H> {
                 }
                 if let Lease::Standing { lease_ms } = self.policy.lease {
                     return Last(self.awake_until(now.wall + Duration::from_millis(lease_ms), now));
+                }
+                if let Lease::Invoked { awake_ms, .. } = self.policy.lease
+                    && (self.parked.len() > 0 || self.is_calling)
+                {
+                    return Last(self.awake_until(now.wall + Duration::from_millis(awake_ms), now));
                 }
                 self.part(false, self.policy.lease.freeze_patience(), now);
                 if let Phase::Parting(parting) = &mut self.phase {

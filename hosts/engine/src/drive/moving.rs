@@ -27,7 +27,9 @@ impl Drive {
             return Ok(());
         }
         self.looked_at = Instant::now();
-        let used_bytes = self.status()?["store_bytes"].as_u64().unwrap_or(u64::MAX);
+        let status = self.status()?;
+        let view_bytes = status["views"]["bytes"].as_u64().unwrap_or(0);
+        let used_bytes = status["store_bytes"].as_u64().map_or(u64::MAX, |bytes| bytes.saturating_add(view_bytes));
         if used_bytes > USED_BYTES_MAX.min(memory_bytes / USED_PART) {
             return Ok(());
         }
@@ -44,13 +46,17 @@ impl Drive {
         }
         // What the vault is being given is counted in the versions of this instance.
         let is_busy = self.saving.is_some() || self.reading.is_some() || self.driver.is_waking();
-        if is_busy || !self.driver.is_awake() {
+        // Leases and calls are known to this instance alone.
+        if is_busy || self.driver.unanswered() > 0 || !self.calls.is_empty() || !self.driver.is_awake() {
             return Ok(());
         }
         let Some(pieces) = self.instance.pack()? else { return Ok(()) };
         // Where there is no room for another instance, this one goes on.
         let Ok(mut fresh) = self.runtime.instantiate(SystemWorld) else { return Ok(()) };
         if self.options.hold_folding && fresh.hold_folding().is_err() {
+            return Ok(());
+        }
+        if self.options.calls.as_ref().is_some_and(|calls| fresh.allow_calls(&calls.hosts).is_err()) {
             return Ok(());
         }
         match fresh.unpack(&self.options.config, &pieces) {

@@ -60,6 +60,16 @@ Parameters:
       How long a replica stays awake after it has answered a request, which is paid for: seconds, or "quiet" for as long
       as there is something to exchange
     AllowedPattern: "quiet(:[0-9.]+)?|[0-9.]+"
+  TriggerHosts:
+    Type: String
+    Default: ""
+    Description: >-
+      The hosts that triggers may call, with commas between them; lambda.REGION.amazonaws.com for those that invoke functions.
+      Empty, they call nobody
+  TriggerFunctions:
+    Type: String
+    Default: ""
+    Description: The ARNs of the functions that triggers may invoke, with commas and no spaces between them
   AuthType:
     Type: String
     Default: AWS_IAM
@@ -89,7 +99,8 @@ Parameters:
     MinValue: 128
     MaxValue: 10240
     Description: >-
-      Memory, which is paid for by the time, and with which the share of a processor grows. Three times StoreMiB, and 64
+      Memory, which is paid for by the time, and with which the share of a processor grows. Four times StoreMiB, and
+      64; three times without views
   StoreMiB:
     Type: Number
     Default: 64
@@ -122,6 +133,7 @@ Conditions:
   HasSecretVersion: !Not [!Equals [!Ref BrokerSecretVersion, ""]]
   HasTokenKeys: !Not [!Equals [!Ref TokenKeysSecret, ""]]
   HasClusterKeys: !Not [!Equals [!Ref ClusterKeysSecret, ""]]
+  HasTriggerFunctions: !Not [!Equals [!Ref TriggerFunctions, ""]]
   IsBounded: !Not [!Equals [!Ref Concurrency, 0]]
 
 Resources:
@@ -152,6 +164,7 @@ Resources:
           DAYFLY_CONFIRM: !Ref Confirm
           DAYFLY_LINGER: !Ref Linger
           DAYFLY_STORE_MIB: !Ref StoreMiB
+          DAYFLY_TRIGGER_HOSTS: !Ref TriggerHosts
       EventInvokeConfig:
         # The next minute brings the next wake; one that is late is of no use.
         MaximumRetryAttempts: 0
@@ -167,7 +180,7 @@ Resources:
     Properties:
       RetentionInDays: 14
 
-  # It may write its log and use its part of the bucket, and nothing else: all other things go over the broker's own connection.
+  # It may write its log, use its part of the bucket and invoke TriggerFunctions, and nothing else.
   ReplicaRole:
     Type: AWS::IAM::Role
     Properties:
@@ -198,6 +211,16 @@ Resources:
                 - Effect: Allow
                   Action: [s3:GetObject, s3:PutObject, s3:DeleteObject]
                   Resource: !Sub "arn:${AWS::Partition}:s3:::${DataBucket}/dayfly/${Cluster}/*"
+          - !Ref AWS::NoValue
+        - !If
+          - HasTriggerFunctions
+          - PolicyName: triggers
+            PolicyDocument:
+              Version: "2012-10-17"
+              Statement:
+                - Effect: Allow
+                  Action: lambda:InvokeFunction
+                  Resource: !Split [",", !Ref TriggerFunctions]
           - !Ref AWS::NoValue
 
   # The keeper without a machine. EventBridge's finest rate is a minute, and it may be up to a minute late.

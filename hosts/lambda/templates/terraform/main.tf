@@ -61,6 +61,8 @@ resource "aws_lambda_function" "replica" {
       DAYFLY_LINGER    = var.linger
       DAYFLY_STORE_MIB = tostring(var.store_mib)
 
+      DAYFLY_TRIGGER_HOSTS = join(",", var.trigger_hosts)
+
       DAYFLY_TOKEN_KEYS   = join(",", data.aws_secretsmanager_secret_version.token_keys[*].secret_string)
       DAYFLY_CLUSTER_KEYS = join(",", data.aws_secretsmanager_secret_version.cluster_keys[*].secret_string)
     }
@@ -116,7 +118,7 @@ resource "aws_cloudwatch_log_group" "replica" {
   retention_in_days = 14
 }
 
-# It may write its log and use its part of the bucket, and nothing else: all other things go over the broker's own connection.
+# It may write its log, use its part of the bucket and invoke trigger_functions, and nothing else.
 resource "aws_iam_role" "replica" {
   name = "${var.name}-replica"
 
@@ -140,6 +142,22 @@ resource "aws_iam_role_policy" "log" {
       Effect   = "Allow"
       Action   = ["logs:CreateLogStream", "logs:PutLogEvents"]
       Resource = "${aws_cloudwatch_log_group.replica.arn}:*"
+    }]
+  })
+}
+
+resource "aws_iam_role_policy" "triggers" {
+  count = length(var.trigger_functions) == 0 ? 0 : 1
+
+  name = "triggers"
+  role = aws_iam_role.replica.id
+
+  policy = jsonencode({
+    Version = "2012-10-17"
+    Statement = [{
+      Effect   = "Allow"
+      Action   = ["lambda:InvokeFunction"]
+      Resource = var.trigger_functions
     }]
   })
 }

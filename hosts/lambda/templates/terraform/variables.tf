@@ -55,6 +55,18 @@ variable "linger" {
   default     = "quiet"
 }
 
+variable "trigger_hosts" {
+  description = "The hosts that triggers may call; lambda.REGION.amazonaws.com for those that invoke functions."
+  type        = list(string)
+  default     = []
+}
+
+variable "trigger_functions" {
+  description = "The ARNs of the functions that triggers may invoke."
+  type        = list(string)
+  default     = []
+}
+
 variable "auth_type" {
   description = "Who may use the function's URL: AWS_IAM, signed requests of those who are permitted lambda:InvokeFunctionUrl and lambda:InvokeFunction; NONE, everyone in the world who has a token, or without token_keys_secret everyone."
   type        = string
@@ -95,7 +107,7 @@ variable "keep_awake" {
 }
 
 variable "memory_mib" {
-  description = "Memory, which is paid for by the time, and with which the share of a processor grows. Three times store_mib, and 64."
+  description = "Memory, which is paid for by the time, and with which the share of a processor grows. Four times store_mib, and 64; three times without views."
   type        = number
   default     = 256
 }

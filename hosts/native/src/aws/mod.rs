@@ -1,6 +1,4 @@
 //! Signed requests to AWS.
 
-mod signature;
-
 pub use dayfly_bucket::Credentials;
-pub use signature::sign_for_lambda;
+pub use dayfly_caller::sign_for_lambda;

@@ -28,6 +28,32 @@ pub struct Status {
     pub clocks_off: Vec<ClockOff>,
     /// None: the component is earlier than folding.
     pub folding: Option<Folding>,
+    /// None, as the two below: the component is earlier than views.
+    pub views: Option<Views>,
+    pub triggers: Option<Triggers>,
+    pub leases: Option<Leases>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+pub struct Views {
+    count: u64,
+    bytes: u64,
+    filling: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+pub struct Triggers {
+    waiting: u64,
+    due: u64,
+    fired: u64,
+    failed: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+pub struct Leases {
+    open: u64,
+    granted: u64,
+    refused: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -111,6 +137,26 @@ const FAMILIES: &[Family] = families! {
         "Writer ids that the replica took over from replicas that left.";
     "dayfly_store_bytes" Sum, seen => seen.status.as_ref()?.store_bytes as f64;
         "Memory that the state takes, estimated from counts.";
+    "dayfly_views" Greatest, seen => seen.status.as_ref()?.views?.count as f64;
+        "Views that are defined.";
+    "dayfly_view_bytes" Sum, seen => seen.status.as_ref()?.views?.bytes as f64;
+        "Memory that the results of views take, estimated from counts.";
+    "dayfly_views_filling" Greatest, seen => seen.status.as_ref()?.views?.filling as f64;
+        "Views that have not caught up with their sources yet.";
+    "dayfly_triggers_waiting" Greatest, seen => seen.status.as_ref()?.triggers?.waiting as f64;
+        "Triggers whose bound is not reached.";
+    "dayfly_triggers_due" Greatest, seen => seen.status.as_ref()?.triggers?.due as f64;
+        "Triggers whose bound is reached, and which are not done.";
+    "dayfly_triggers_fired_total" Sum, seen => seen.status.as_ref()?.triggers?.fired as f64;
+        "Triggers that the replica has carried out.";
+    "dayfly_triggers_failed_total" Sum, seen => seen.status.as_ref()?.triggers?.failed as f64;
+        "Attempts of the replica to carry out a trigger that failed.";
+    "dayfly_leases_open" Sum, seen => seen.status.as_ref()?.leases?.open as f64;
+        "Decrements of bounded counters that wait for their leases.";
+    "dayfly_leases_granted_total" Sum, seen => seen.status.as_ref()?.leases?.granted as f64;
+        "Leases that ended in a decrement.";
+    "dayfly_leases_refused_total" Sum, seen => seen.status.as_ref()?.leases?.refused as f64;
+        "Leases that ended without one.";
     "dayfly_unsettled_frames" Sum, seen => seen.report.unsettled as f64;
         "Frames that the broker has neither confirmed nor refused yet.";
     "dayfly_unsettled_writes" Sum, seen => seen.status.as_ref()?.unsettled as f64;

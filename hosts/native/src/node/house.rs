@@ -51,7 +51,7 @@ impl House for NodeHouse {
         let busy = || Refusal::NoReplica("as many requests are under way as may".to_owned());
         let _permit = self.0.room.try_acquire().map_err(|_| busy())?;
         replica.invoke(request).await.map_err(|error| match error {
-            InvokeError::NotTaken => Refusal::NoReplica("the replica has ended".to_owned()),
+            InvokeError::NotTaken => Refusal::NoReplica("the replica has ended or is ending".to_owned()),
             InvokeError::InDoubt => Refusal::InDoubt,
         })
     }

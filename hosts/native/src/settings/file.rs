@@ -62,7 +62,10 @@ fn as_flag(kind: Kind, value: &DeValue<'_>) -> Option<String> {
         (Kind::Seconds(..), DeValue::Float(number)) => Some(number.as_str().to_owned()),
         (Kind::Switch, DeValue::Boolean(on)) => Some(on.to_string()),
         (Kind::Number(..) | Kind::Seconds(..) | Kind::Switch, _) => None,
-        (Kind::Names(_) | Kind::Hosts | Kind::Origins | Kind::TokenKeys | Kind::ClusterKeys, DeValue::Array(list)) => {
+        (
+            Kind::Names(_) | Kind::Hosts | Kind::Authorities | Kind::Origins | Kind::TokenKeys | Kind::ClusterKeys,
+            DeValue::Array(list),
+        ) => {
             let names: Option<Vec<&str>> = list.iter().map(|item| item.get_ref().as_str()).collect();
             Some(names?.join(","))
         }

@@ -13,6 +13,8 @@ pub enum Kind {
     Names(usize),
     /// Names of machines, separated by commas; in the file, a list.
     Hosts,
+    /// The same with or without ports. The component checks them further.
+    Authorities,
     /// Origins of pages (`https://shop.example`), or `*`, or `null`, separated by commas; in the file, a list.
     Origins,
     /// Any text of at most so many bytes.
@@ -50,6 +52,7 @@ impl Kind {
             Self::Name(max) => is_name(text, max).then(|| Value::Text(text.to_owned())),
             Self::Names(max) => list(text, |name| is_name(name, max)),
             Self::Hosts => list(text, is_host),
+            Self::Authorities => list(text, |item| !item.is_empty()),
             Self::Origins => list(text, is_origin),
             Self::Text(max) => (text.len() <= max).then(|| Value::Text(text.to_owned())),
             Self::BrokerUrl => {
@@ -82,6 +85,7 @@ impl Kind {
             Self::Name(max) => format!("must be 1 to {max} characters {letters}"),
             Self::Names(max) => format!("must be names of 1 to {max} characters {letters}, separated by commas"),
             Self::Hosts => "must be names of machines, without ports, separated by commas".to_owned(),
+            Self::Authorities => "must be entries HOST or HOST:PORT, separated by commas".to_owned(),
             Self::Origins => {
                 "must be origins such as https://shop.example or http://10.0.0.5:3000, without a path, separated by \
                  commas; or * for all"
@@ -185,6 +189,7 @@ mod tests {
             (Kind::Origins, "shop.example"),
             (Kind::Origins, "https://shop.example/"),
             (Kind::Hosts, "box.lan:8080"),
+            (Kind::Authorities, "box.lan:8080,"),
             (Kind::Choice(&["a", "b"]), "c"),
             (Kind::Switch, "maybe"),
             (Kind::Path, ""),

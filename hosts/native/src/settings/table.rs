@@ -134,6 +134,10 @@ settings! {
         CLUSTER_KEYS: "cluster-keys" "KEY,…", Kind::ClusterKeys, Default::Told("none: nothing is sealed"), REPLICAS;
             "The keys that encrypt and authenticate frames, the log and --data. The first seals, and all open; `none` \
              stands for what is not sealed. Better given by the variable or the file than by the flag";
+        TRIGGER_HOSTS: "trigger-hosts" "HOST[:PORT],…", Kind::Authorities,
+            Default::Told("none: triggers call nobody"), REPLICAS;
+            "The hosts that triggers may call, redirects included; one without a port stands for ports 80 and 443. To \
+             invoke functions, name lambda.REGION.amazonaws.com and give AWS credentials. The same in the whole cluster";
     }
 
     "Budgets" {
@@ -160,7 +164,7 @@ settings! {
              sight of writes, not their confirmation";
         STORE_MIB: "store-mib" "MIB", Kind::Number(1, 1_024), Default::Is("64"), LOGGED;
             "At which size of a replica's store writes are refused with 507, in MiB: 1 to 1,024. A replica may use \
-             three times as much memory";
+             four times as much memory, of which its views take one";
         INBOX_MIB: "inbox-mib" "MIB", Kind::Number(1, 1_024), Default::Is("16"), REPLICAS;
             "How much a replica's inbox holds on the broker, in MiB: 1 to 1,024. At it the oldest messages are \
              dropped, and repair heals that. The same in the whole cluster";

@@ -10,9 +10,10 @@ use spin_sdk::wit_bindgen::spawn;
 
 use super::bindings::dayfly::replica::outbox::{self, Receipt, Verdict};
 use super::bindings::dayfly::replica::types::{self, Effects, Frame};
-use super::bindings::dayfly::replica::{checkpoint, inbox, lifecycle};
+use super::bindings::dayfly::replica::{checkpoint, inbox, leases, lifecycle};
 use super::clock::{now, now_ms, pause, random};
 use super::host::{Host, State};
+use super::invoking::Parked;
 use super::life::tell;
 use crate::session;
 
@@ -25,13 +26,13 @@ const SAVE_EVERY: Duration = Duration::from_secs(10);
 /// No wait for a time is longer, in milliseconds.
 const WAIT_MAX_MS: u64 = 50;
 
-/// A host within a guest. Requests are answered by tasks of their own, so the driver has none to pass on.
+/// A host within a guest. Requests are answered by tasks of their own, so the driver has only those that wait for leases.
 pub struct Guest;
 
 impl dayfly_driver::Host for Guest {
     type Frame = Frame;
     type Body = Vec<u8>;
-    type Request = Infallible;
+    type Request = Rc<Parked>;
     type Answer = Infallible;
 
     fn frame_id(frame: &Frame) -> FrameId {
@@ -106,7 +107,14 @@ impl Host {
                     inbox::receive(&bodies)
                 }
                 Task::Replay(bodies, end) => checkpoint::replay(&bodies, end),
-                Task::Invoke(never) => match never {},
+                Task::Invoke(parked) => {
+                    self.invoke_parked(parked);
+                    continue;
+                }
+                Task::Reconnected => {
+                    leases::reconnected();
+                    continue;
+                }
                 Task::CountUnsent => {
                     let unsent = usize::try_from(self.unsent_writes()).unwrap_or(usize::MAX);
                     self.state.borrow_mut().driver.unsent(unsent, now());
@@ -143,6 +151,7 @@ impl Host {
             };
             self.take(effects);
         }
+        self.begin_calls();
         self.flush();
     }
 

@@ -10,11 +10,11 @@ use dayfly_shelf::Shelf;
 use super::answer::{Answer, refusal};
 use super::bindings::dayfly::replica::api;
 use super::clock::{now_ms, pause};
-use super::drive::{Guest, driver, nothing};
-use super::life::check_cluster_keys;
+use super::drive::{Guest, driver};
+use super::life::{check_cluster_keys, no_replica};
 use super::link::BrokerConnection;
 use super::values::SpinValues;
-use super::writes::{Outcome, Writes};
+use super::writes::{Outcome, Write, Writes};
 use crate::session::Address;
 use crate::settings::{Confirm, Settings};
 
@@ -57,6 +57,8 @@ pub struct State {
     pub active: usize,
     /// When the last of them ended.
     pub idle_since_ms: u64,
+    /// How many calls of triggers are under way.
+    pub calls: usize,
     /// How long it took to be complete.
     pub filled_ms: Option<u64>,
     pub writes: Writes,
@@ -88,6 +90,7 @@ impl Default for State {
             is_bundling: false,
             active: 0,
             idle_since_ms: 0,
+            calls: 0,
             filled_ms: None,
             writes: Writes::default(),
             link: None,
@@ -142,17 +145,12 @@ impl Host {
         if let Err(refused) = check_cluster_keys() {
             return refused;
         }
-        let mut response = api::invoke(request);
-        let after = response.after;
-        if let Some(id) = after {
-            self.state.borrow_mut().writes.expect(id);
-        }
-        let effects = std::mem::replace(&mut response.effects, nothing());
-        self.take(effects);
-        self.flush();
-        match (after, replica.settings.confirm) {
+        let Some((response, write)) = self.invoke(request).await else {
+            return no_replica("the replica gave the request up while it waited for a lease");
+        };
+        match (write, replica.settings.confirm) {
             (None, _) | (_, Confirm::Local) => response.into(),
-            (Some(id), confirm) => match self.await_write(id, confirm).await {
+            (Some(write), confirm) => match self.await_write(&write, confirm).await {
                 Ok(()) => response.into(),
                 Err(refused) => refused.with("dayfly-replica", &replica.name),
             },
@@ -160,9 +158,8 @@ impl Host {
     }
 
     /// Waits until a frame of writes is as safe as was asked for.
-    async fn await_write(self: &Rc<Self>, id: u64, confirm: Confirm) -> Result<(), Answer> {
+    async fn await_write(self: &Rc<Self>, write: &Write, confirm: Confirm) -> Result<(), Answer> {
         let until_ms = now_ms() + CONFIRM_MS;
-        let write = self.state.borrow().writes.watch(id);
         loop {
             self.store_writes().await;
             match write.outcome(confirm) {

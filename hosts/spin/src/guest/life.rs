@@ -14,7 +14,7 @@ use spin_sdk::wit_bindgen::spawn;
 
 use super::answer::{Answer, refusal};
 use super::bindings::dayfly::replica::lifecycle::{self, Config};
-use super::bindings::dayfly::replica::{access, checkpoint, folding};
+use super::bindings::dayfly::replica::{access, calls, checkpoint, folding};
 use super::clock::{now, now_ms, pause, random};
 use super::drive::driver;
 use super::host::{Host, Replica, State};
@@ -29,9 +29,11 @@ const SKEW_MS: u64 = 2_000;
 /// How long the end tries to send writes that the broker has not taken. They are stored by then, and Spin may drop the
 /// instance at any time.
 const SEND_MAX: Duration = Duration::from_secs(5);
+/// For how much longer triggers keep an instance without requests awake at most, in milliseconds: a call, and one repetition.
+const TRIGGERS_MAX_MS: u64 = 30_000;
 
 /// The variables of the application.
-const VARIABLES: [&str; 24] = [
+const VARIABLES: [&str; 28] = [
     "broker",
     "broker_ca",
     "token_keys",
@@ -56,6 +58,10 @@ const VARIABLES: [&str; 24] = [
     "idle_ms",
     "allow_origin",
     "allow_host",
+    "trigger_hosts",
+    "aws_access_key_id",
+    "aws_secret_access_key",
+    "aws_session_token",
 ];
 
 /// Writes a line to the standard error of the application, for whoever runs it.
@@ -71,7 +77,8 @@ pub fn tell(line: &str) {
     });
 }
 
-fn no_replica(reason: &str) -> Answer {
+/// The answer to a request that has applied nothing. The reason is logged.
+pub fn no_replica(reason: &str) -> Answer {
     tell(reason);
     let text = format!("{reason}; nothing was applied: send it again");
     refusal(503, "no_replica", &text).with("retry-after", "1")
@@ -94,6 +101,9 @@ impl Host {
             let [token_keys, cluster_keys] =
                 [&read.token_keys, &read.cluster_keys].map(|it| it.as_ref().map(Secret::expose));
             access::set_keys(&read.cluster, token_keys, cluster_keys).map_err(|reason| no_replica(&reason))?;
+            if let Some(hosts) = &read.trigger_hosts {
+                calls::allow(hosts).map_err(|reason| no_replica(&format!("the variable trigger_hosts: {reason}")))?;
+            }
         }
         Ok(self.settings.get_or_init(|| read))
     }
@@ -334,11 +344,12 @@ async fn tend(tending: Tending) {
             host.bundle().await;
         }
         let idle_max_ms = host.replica().settings.idle_ms;
-        let mut state = host.state.borrow_mut();
-        let idle_ms = now_ms().saturating_sub(state.idle_since_ms);
-        if state.active > 0 || idle_ms < idle_max_ms {
+        let idle_ms = now_ms().saturating_sub(host.state.borrow().idle_since_ms);
+        let is_asked = host.state.borrow().active > 0 || idle_ms < idle_max_ms;
+        if is_asked || idle_ms < idle_max_ms + TRIGGERS_MAX_MS && host.has_trigger_work() {
             continue;
         }
+        let mut state = host.state.borrow_mut();
         if state.driver.is_frozen() && !state.is_on_errand {
             return;
         }

@@ -87,7 +87,7 @@ pub async fn answer(host: &Rc<Host>, method: &Method, query: Option<&str>) -> Li
 
 impl Host {
     /// What the component tells of itself.
-    fn status(&self) -> Value {
+    pub fn status(&self) -> Value {
         let request = api::Request {
             method: "GET".to_owned(),
             path: "/v1/status".to_owned(),

@@ -43,14 +43,9 @@ pub enum Outcome {
 }
 
 impl Writes {
-    /// A frame of this id will come, or has come already: several writes may share one.
-    pub fn expect(&mut self, id: u64) {
-        self.0.entry(id).or_default();
-    }
-
-    /// To see how far it gets. Only for one that is expected.
-    pub fn watch(&self, id: u64) -> Rc<Write> {
-        Rc::clone(&self.0[&id])
+    /// A frame of this id will come, or has come already: several writes may share one. The result shows how far it gets.
+    pub fn expect(&mut self, id: u64) -> Rc<Write> {
+        Rc::clone(self.0.entry(id).or_default())
     }
 
     /// The component has made a frame; of writes, if it is expected.

@@ -3,53 +3,55 @@
 //! As "Signature Version 4 signing process" in the AWS general reference describes it, for services whose paths are
 //! encoded twice (all but S3).
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use hmac::{Hmac, Mac};
-use percent_encoding::{AsciiSet, percent_decode_str, percent_encode, utf8_percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode, utf8_percent_encode};
 use sha2::digest::Output;
 use sha2::{Digest, Sha256};
 use time::UtcDateTime;
-use ureq::http::request::Builder;
 
-use super::Credentials;
-use crate::client::path::RESERVED;
+/// All but the unreserved characters of RFC 3986.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// Signs a request to the Invoke API or to a function URL. One that is malformed stays so, and fails when it is built.
-pub fn sign_for_lambda(request: Builder, body: &[u8], region: &str, credentials: &Credentials) -> Builder {
-    let (Some(method), Some(uri)) = (request.method_ref(), request.uri_ref()) else { return request };
-    let name = uri.host().unwrap_or_default();
-    let host = uri.port().map_or_else(|| name.to_owned(), |port| format!("{name}:{port}"));
-    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-    let (method, path, query) = (method.as_str(), uri.path(), uri.query().unwrap_or_default());
-    let headers =
-        sign(Request { method, host: &host, path, query, body, region, service: "lambda", now_s }, credentials);
-    // The HTTP client would leave out a default port, and so send another host than was signed.
-    headers.into_iter().fold(request.header("host", host), |request, (name, value)| request.header(name, value))
+/// A key pair of AWS. It has no `Debug`, since it is secret.
+#[derive(Clone, Copy)]
+pub struct KeyPair<'a> {
+    /// Names the pair.
+    pub access_key_id: &'a str,
+    /// Signs requests.
+    pub secret_access_key: &'a str,
+    /// Belongs to temporary key pairs.
+    pub session_token: Option<&'a str>,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Request<'a> {
-    method: &'a str,
-    host: &'a str,
+/// What is signed of a request.
+#[derive(Clone, Copy)]
+pub struct Request<'a> {
+    /// In capitals.
+    pub method: &'a str,
+    /// The header `host`, as it is sent.
+    pub host: &'a str,
     /// The path as it is sent, percent-encoded, without a query.
-    path: &'a str,
-    query: &'a str,
-    body: &'a [u8],
-    region: &'a str,
-    service: &'a str,
+    pub path: &'a str,
+    /// What follows `?`, as it is sent.
+    pub query: &'a str,
+    /// The whole body.
+    pub body: &'a [u8],
+    /// Such as `eu-west-1`.
+    pub region: &'a str,
+    /// Such as `lambda`.
+    pub service: &'a str,
     /// Now, in seconds since 1970; a server takes it within five minutes of its own time.
-    now_s: u64,
+    pub now_s: u64,
 }
 
 /// The headers that sign a request: `x-amz-date`, `authorization`, and for temporary credentials
 /// `x-amz-security-token`.
-fn sign(request: Request<'_>, credentials: &Credentials) -> Vec<(&'static str, String)> {
+pub fn sign(request: Request<'_>, credentials: KeyPair<'_>) -> Vec<(&'static str, String)> {
     let stamp = stamp(request.now_s);
     let date = &stamp[..8];
     let mut headers = vec![("host", request.host.to_owned()), ("x-amz-date", stamp.clone())];
-    if let Some(token) = &credentials.session_token {
-        headers.push(("x-amz-security-token", token.clone()));
+    if let Some(token) = credentials.session_token {
+        headers.push(("x-amz-security-token", token.to_owned()));
     }
     headers.sort();
     let names = headers.iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";");
@@ -69,7 +71,7 @@ fn sign(request: Request<'_>, credentials: &Credentials) -> Vec<(&'static str, S
     }
     let signature = authenticated(&key, &to_sign);
     headers.retain(|(name, _)| *name != "host");
-    let id = &credentials.access_key_id;
+    let id = credentials.access_key_id;
     let authorization =
         format!("AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={names}, Signature={signature:x}");
     headers.push(("authorization", authorization));
@@ -110,9 +112,9 @@ mod tests {
 
     /// The key pair and the time of the test suite that AWS publishes for Signature Version 4.
     fn suite(method: &str, path: &str) -> String {
-        let credentials = Credentials {
-            access_key_id: "AKIDEXAMPLE".to_owned(),
-            secret_access_key: "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY".to_owned(),
+        let credentials = KeyPair {
+            access_key_id: "AKIDEXAMPLE",
+            secret_access_key: "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY",
             session_token: None,
         };
         let request = Request {
@@ -125,7 +127,7 @@ mod tests {
             service: "service",
             now_s: 1_440_938_160,
         };
-        let headers = sign(request, &credentials);
+        let headers = sign(request, credentials);
         assert_eq!(headers[0], ("x-amz-date", "20150830T123600Z".to_owned()));
         headers[1].1.clone()
     }
@@ -156,11 +158,7 @@ mod tests {
             ),
         ];
         for (token, names, signature) in cases {
-            let credentials = Credentials {
-                access_key_id: "AKID".to_owned(),
-                secret_access_key: "secret/key".to_owned(),
-                session_token: token.map(str::to_owned),
-            };
+            let credentials = KeyPair { access_key_id: "AKID", secret_access_key: "secret/key", session_token: token };
             let request = Request {
                 method: "POST",
                 host: "lambda.eu-west-1.amazonaws.com",
@@ -171,7 +169,7 @@ mod tests {
                 service: "lambda",
                 now_s: 1_795_525_200,
             };
-            let headers = sign(request, &credentials);
+            let headers = sign(request, credentials);
             let authorization = headers.last().expect("it signs").1.clone();
             let scope = "AWS4-HMAC-SHA256 Credential=AKID/20261124/eu-west-1/lambda/aws4_request";
             assert_eq!(authorization, format!("{scope}, SignedHeaders={names}, Signature={signature}"));

@@ -1,0 +1,106 @@
+//! The calls of triggers (`wit/calls.wit`), by Spin's HTTP client, which follows no redirects.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use dayfly_amqp::Secret;
+use dayfly_signature::{KeyPair, sign};
+use spin_sdk::http::{FullBody, Request, Uri, send};
+use spin_sdk::wasip3::http::types::ErrorCode;
+use spin_sdk::wit_bindgen::spawn;
+
+use super::bindings::dayfly::replica::calls::{self, Call, Reply};
+use super::clock::{now_ms, within};
+use super::host::Host;
+use super::life::tell;
+use crate::settings::Settings;
+
+/// How long a call may take, in milliseconds.
+const CALL_MS: u64 = 10_000;
+const MALFORMED: &str = "the URL or a header is malformed";
+
+impl Host {
+    /// Begins the calls that the component wants made.
+    pub fn begin_calls(self: &Rc<Self>) {
+        let may_call = self.settings.get().is_some_and(|settings| settings.trigger_hosts.is_some());
+        let mut state = self.state.borrow_mut();
+        if !may_call || !state.is_ready() || state.driver.is_quiet() {
+            return;
+        }
+        for call in calls::take() {
+            state.calls += 1;
+            spawn(make(Calling(Rc::clone(self)), state.driver.wakes(), call));
+        }
+    }
+
+    /// Whether a call is under way, or a trigger is about to fire.
+    pub fn has_trigger_work(&self) -> bool {
+        let (calls, is_busy) = {
+            let state = self.state.borrow();
+            (state.calls, state.is_ready() && !state.driver.is_quiet())
+        };
+        calls > 0 || is_busy && self.status()["triggers"]["due"].as_u64() > Some(0)
+    }
+}
+
+/// A task makes a call.
+struct Calling(Rc<Host>);
+
+impl Drop for Calling {
+    fn drop(&mut self) {
+        self.0.state.borrow_mut().calls -= 1;
+    }
+}
+
+async fn make(calling: Calling, wakes: u64, call: Call) {
+    let (host, id) = (&calling.0, call.id);
+    let replica = host.replica();
+    let outcome = within(CALL_MS, post(call, &replica.settings)).await;
+    let outcome = outcome.unwrap_or_else(|| Err(format!("no answer within {} s", CALL_MS / 1_000)));
+    if let Err(reason) = &outcome {
+        tell(&format!("call of a trigger: {reason}"));
+    }
+    // Once the replica has left, the call is one of a former incarnation.
+    let is_wanted = Some(host.state.borrow()).is_some_and(|it| it.driver.is_awake() && it.driver.wakes() == wakes);
+    if is_wanted {
+        host.take(calls::settle(id, outcome.as_ref().map_err(String::as_str)));
+        host.carry_out();
+    }
+}
+
+/// A reason names neither path, query nor headers, which may be secret. The answer's body is never read.
+async fn post(call: Call, settings: &Settings) -> Result<Reply, String> {
+    let uri: Uri = call.url.parse().map_err(|_| MALFORMED)?;
+    let host = uri.authority().ok_or(MALFORMED)?.as_str();
+    let mut request = Request::builder().method("POST").uri(&uri).header("content-length", call.body.len());
+    for (name, value) in &call.headers {
+        request = request.header(name, value);
+    }
+    if let Some(region) = &call.aws_region {
+        let (path, query, now_s) = (uri.path(), uri.query().unwrap_or_default(), now_ms() / 1_000);
+        let (method, body, service) = ("POST", &call.body, "lambda");
+        let signed = dayfly_signature::Request { method, host, path, query, body, region, service, now_s };
+        for (name, value) in sign(signed, key_pair(settings)?) {
+            request = request.header(name, value);
+        }
+    }
+    let request = request.body(FullBody::new(Bytes::from(call.body))).map_err(|_| MALFORMED)?;
+    let response = send(request).await.map_err(|error| match error {
+        ErrorCode::HttpRequestDenied => {
+            format!("Spin does not allow {host}: name it in the variable trigger_address, or in allowed_outbound_hosts")
+        }
+        // Its text may quote the request.
+        ErrorCode::InternalError(_) => format!("no answer from {host}: an internal error of Spin's client"),
+        error => format!("no answer from {host}: {error:?}"),
+    })?;
+    let location = response.headers().get("location").and_then(|location| location.to_str().ok());
+    Ok(Reply { status: response.status().as_u16(), location: location.map(str::to_owned) })
+}
+
+fn key_pair(settings: &Settings) -> Result<KeyPair<'_>, &'static str> {
+    let (Some(access_key_id), Some(secret)) = (&settings.aws_access_key_id, &settings.aws_secret_access_key) else {
+        return Err("there are no AWS credentials: set the variables aws_access_key_id and aws_secret_access_key");
+    };
+    let session_token = settings.aws_session_token.as_ref().map(Secret::expose);
+    Ok(KeyPair { access_key_id, secret_access_key: secret.expose(), session_token })
+}

@@ -1,0 +1,60 @@
+//! A request on its way through the component. One that waits for a lease is parked at the driver, and its task waits for the answer.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use dayfly_driver::awaits_lease;
+
+use super::bindings::dayfly::replica::api;
+use super::clock::now;
+use super::drive::nothing;
+use super::host::Host;
+use super::writes::Write;
+
+/// The component's answer, with the frame of its write if it has one.
+pub type Invoked = (api::Response, Option<Rc<Write>>);
+
+/// A parked request, which its task and the driver share. If only one of them has it, the other has given it up.
+pub struct Parked {
+    request: RefCell<api::Request>,
+    answer: Cell<Option<Invoked>>,
+}
+
+impl Host {
+    /// Has the component answer. None: the request was dropped while it waited for a lease, and has applied nothing.
+    pub async fn invoke(self: &Rc<Self>, request: &api::Request) -> Option<Invoked> {
+        let mut lease = Vec::new();
+        let invoked = self.invoke_once(request);
+        if !awaits_lease(&invoked.0.headers, &mut lease) {
+            return Some(invoked);
+        }
+        let mut request = request.clone();
+        request.headers.extend(lease);
+        let parked = Rc::new(Parked { request: RefCell::new(request), answer: Cell::new(None) });
+        self.state.borrow_mut().driver.park(Rc::clone(&parked), now());
+        self.until(|_| Rc::strong_count(&parked) == 1).await;
+        parked.answer.take()
+    }
+
+    /// Asks a parked request again, unless Spin has cancelled its task: nobody would hear the answer.
+    pub fn invoke_parked(&self, parked: Rc<Parked>) {
+        if Rc::strong_count(&parked) == 1 {
+            return;
+        }
+        let invoked = self.invoke_once(&parked.request.borrow());
+        if awaits_lease(&invoked.0.headers, &mut parked.request.borrow_mut().headers) {
+            self.state.borrow_mut().driver.park(Rc::clone(&parked), now());
+        } else {
+            parked.answer.set(Some(invoked));
+        }
+    }
+
+    fn invoke_once(&self, request: &api::Request) -> Invoked {
+        let mut response = api::invoke(request);
+        // Before the effects, which may have that frame.
+        let write = response.after.map(|id| self.state.borrow_mut().writes.expect(id));
+        self.take(std::mem::replace(&mut response.effects, nothing()));
+        self.flush();
+        (response, write)
+    }
+}

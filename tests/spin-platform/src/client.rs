@@ -1,0 +1,48 @@
+//! The HTTP client that guests have. Unlike Spin's it has no TLS.
+
+use std::sync::Arc;
+
+use axum::http::Request;
+use http_body_util::BodyExt;
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
+use wasmtime_wasi_http::handler::Response;
+use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
+
+use super::outbound::AllowedHosts;
+
+/// Sends requests to the hosts of `allowed_outbound_hosts`.
+pub struct Client(pub Arc<AllowedHosts>);
+
+/// An answer, and what drives its connection.
+type Sent = (Response, Box<dyn Future<Output = Result<(), Error>> + Send>);
+
+impl WasiHttpHooks for Client {
+    fn send_request(
+        &mut self,
+        request: Request<WasiBody>,
+        _options: Option<RequestOptions>,
+        _end: Box<dyn Future<Output = Result<(), Error>> + Send>,
+    ) -> Box<dyn Future<Output = Result<Sent, Error>> + Send> {
+        Box::new(send(Arc::clone(&self.0), request))
+    }
+}
+
+async fn send(allowed: Arc<AllowedHosts>, mut request: Request<WasiBody>) -> Result<Sent, Error> {
+    let uri = request.uri().clone();
+    if !allowed.allow_request(&uri) {
+        return Err(Error::HttpRequestDenied);
+    }
+    if uri.scheme_str() != Some("http") {
+        return Err(Error::TlsProtocolError);
+    }
+    let address = format!("{}:{}", uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(80));
+    let stream = TcpStream::connect(address).await.map_err(|_| Error::ConnectionRefused)?;
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    // It ends when the request or its answer is dropped.
+    let connection = tokio::spawn(connection);
+    *request.uri_mut() = uri.path_and_query().cloned().map(Into::into).unwrap_or_default();
+    let response = sender.send_request(request).await?;
+    let ended = async { connection.await.map_err(|_| Error::ConnectionTerminated)?.map_err(Error::from) };
+    Ok((response.map(|body| body.map_err(Error::from).boxed_unsync()), Box::new(ended)))
+}
