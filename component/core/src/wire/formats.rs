@@ -9,6 +9,8 @@ pub struct Formats(u8);
 
 /// The most bytes of a host's text.
 const HOST_MAX_BYTES: usize = 32;
+/// Follows the formats of a replica that holds folding back. Earlier versions read only this, as the last format without folding.
+const HOLDS_FOLDING: &str = "+3";
 
 impl Formats {
     /// Statements on when something ends, and registers that are set once.
@@ -19,29 +21,31 @@ impl Formats {
     pub const WITH_REPEATS: Self = Self(3);
     /// Folding, writer ids that are handed on, and abridged tokens.
     pub const WITH_FOLDING: Self = Self(4);
-
     /// Views, triggers, and the types `bcounter`, `lexcounter`, `twopset` and `pair`.
     pub const WITH_PROGRAMS: Self = Self(5);
     /// Those of this version.
     pub const OWN: Self = Self::WITH_PROGRAMS;
 
     /// The text of a host whose replica understands these. Where there is no room it says nothing.
-    /// A leading zero, which earlier versions read past, says that the replica holds folding back.
     pub fn told_with(self, host: &str, holds_folding: bool) -> String {
-        let told = format!("{host}+{}{}", if holds_folding { "0" } else { "" }, self.0);
+        let told = format!("{host}+{}{}", self.0, if holds_folding { HOLDS_FOLDING } else { "" });
         if told.len() <= HOST_MAX_BYTES { told } else { host.to_owned() }
     }
 
     /// Whether the replica that tells this text lets the cluster fold.
     pub fn lets_fold(told: &str) -> bool {
-        let (host, formats) = Self::of_host(told);
-        formats >= Self::WITH_FOLDING && !told[host.len()..].starts_with("+0")
+        Self::last_of(told).is_some_and(|(_, formats)| formats >= Self::WITH_FOLDING)
     }
 
     /// The host, and what its replica understands, by the text that [`Self::told_with`] made.
     pub fn of_host(told: &str) -> (&str, Self) {
-        let parts = told.rsplit_once('+').and_then(|(host, formats)| Some((host, Self(formats.parse().ok()?))));
-        parts.unwrap_or((told, Self::default()))
+        let holding = told.strip_suffix(HOLDS_FOLDING).and_then(Self::last_of);
+        let holding = holding.filter(|(_, formats)| *formats >= Self::WITH_PROGRAMS);
+        holding.or_else(|| Self::last_of(told)).unwrap_or((told, Self::default()))
+    }
+
+    fn last_of(told: &str) -> Option<(&str, Self)> {
+        told.rsplit_once('+').and_then(|(host, formats)| Some((host, Self(formats.parse().ok()?))))
     }
 }
 
@@ -51,12 +55,15 @@ mod tests {
 
     #[test]
     fn a_host_tells_what_it_understands() {
-        assert_eq!(Formats::OWN.told_with("native"), "native+4");
+        assert_eq!(Formats::OWN.told_with("native", false), "native+5");
+        let holding = Formats::OWN.told_with("native", true);
+        assert_eq!(Formats::of_host(&holding), ("native", Formats::OWN));
+        assert_eq!([&*holding, "native+3", "native+4", "native+5"].map(Formats::lets_fold), [false, false, true, true]);
         for host in ["", "native", "a+b", &"x".repeat(30)] {
-            assert_eq!(Formats::of_host(&Formats::OWN.told_with(host)), (host, Formats::OWN));
+            assert_eq!(Formats::of_host(&Formats::OWN.told_with(host, false)), (host, Formats::OWN));
             assert_eq!(Formats::of_host(host), (host, Formats::default()));
         }
         let long = "x".repeat(31);
-        assert_eq!(Formats::OWN.told_with(&long), long, "no member takes a longer one");
+        assert_eq!(Formats::OWN.told_with(&long, false), long, "no member takes a longer one");
     }
 }
