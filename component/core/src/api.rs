@@ -344,6 +344,7 @@ mod tests {
             after_read: None,
             context: Token::default(),
             observed: None,
+            claim: None,
             once: None,
             kind: Kind::Status,
         };
@@ -449,7 +450,7 @@ mod tests {
                     let is_batch = matches!(answer, WriteAnswer::Batch { .. });
                     prop_assert!(is_batch || operations.len() == 1);
                     for (name, _, _) in operations {
-                        prop_assert!(key::check_name(&name).is_ok());
+                        prop_assert!(crate::types::operation::check_name(&name).is_ok());
                     }
                 }
                 Ok(_) => {}

@@ -45,5 +45,5 @@ pub use dayfly_keys as keys;
 pub use ids::{clock, digest, dot, intervals};
 pub use spread::snapshot;
 pub use structures::{codec, sketch};
-pub use values::{cell, json, number, payload};
+pub use values::{catalog, cell, json, number, payload};
 pub use wire::{brief, chunk, frame, tally, words};

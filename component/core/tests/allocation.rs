@@ -182,6 +182,8 @@ fn kind(bytes: &[u8]) -> (usize, usize) {
         Body::SnapshotDue => (8, 0),
         Body::Probe(_) => (11, 0),
         Body::Handover(_) => (12, 0),
+        Body::Lease(_) => (13, 0),
+        Body::Fire(..) => (14, 0),
         Body::Link(_) => (9, 0),
         Body::Near(_) => (10, 0),
     }

@@ -1,50 +1,22 @@
 //! What a replica's lives leave to its next one: a farewell that is taken back, and writes that its host stored.
 
+mod life;
+
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use dayfly_core::config::Config;
 use dayfly_core::effect::{Effects, Receipt, Route, Verdict};
-use dayfly_core::http::{Request, Response};
+use dayfly_core::http::Request;
 use dayfly_core::keys::ClusterKeys;
 use dayfly_core::replica::Replica;
-use dayfly_core::time::{Timestamp, Turn};
-
-const CLUSTER: &str = "lives";
-/// A time within an era, and far from its ends.
-const BEGIN: u64 = 1_800_000_000_000;
-
-/// A replica with a virtual clock and chance of its own.
-struct Life {
-    replica: Replica,
-    chance: u64,
-}
+use dayfly_core::time::Timestamp;
+use life::{BEGIN, CLUSTER, Life, bodies};
 
 impl Life {
-    fn start(name: &str, combine_above: u32, chance: u64) -> Self {
-        Self::with(name, Config { bootstrap_ms: 0, combine_above, ..Config::usual(CLUSTER) }, chance)
-    }
-
     /// One that asks others for the database.
     fn newcomer(name: &str, chance: u64) -> Self {
         Self::with(name, Config::usual(CLUSTER), chance)
-    }
-
-    fn with(name: &str, config: Config, mut chance: u64) -> Self {
-        let config = Config { name: Some(name.to_owned()), burst_ms: 0, ..config };
-        let mut turn = Turn { now: Timestamp(BEGIN), chance: &mut || draw(&mut chance) };
-        let (replica, _) = Replica::start(config, &mut turn).expect("the configuration is within bounds");
-        Self { replica, chance }
-    }
-
-    fn call<T>(&mut self, at: u64, call: impl FnOnce(&mut Replica, &mut Turn<'_>) -> T) -> T {
-        let chance = &mut self.chance;
-        call(&mut self.replica, &mut Turn { now: Timestamp(BEGIN + at), chance: &mut || draw(chance) })
-    }
-
-    fn ask(&mut self, at: u64, method: &str, path: &str, body: &str) -> Response {
-        let request = Request { method: method.into(), path: path.into(), body: body.into(), ..Request::default() };
-        self.call(at, |replica, turn| replica.invoke(&request, turn))
     }
 
     fn is_complete(&mut self, at: u64) -> bool {
@@ -62,25 +34,13 @@ impl Life {
     }
 }
 
-/// splitmix64.
-fn draw(state: &mut u64) -> u64 {
-    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    let mut bits = (*state ^ (*state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    bits ^ (bits >> 31)
-}
-
-fn bodies(effects: &Effects) -> Vec<Vec<u8>> {
-    effects.frames.iter().map(|frame| frame.body.clone()).collect()
-}
-
 #[test]
 fn what_an_earlier_version_would_drop_is_refused_while_it_is_a_member() {
     let mut it = Life::start("it", 32, 1);
     let mut earlier = Life::start("old", 32, 2);
     let mut told = earlier.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 10_000), turn)).frames.remove(0).body;
     // A frame of the first version says nothing of formats behind the host.
-    let host = told.windows(9).position(|part| part == b"\x08native+4").expect("it tells its host");
+    let host = told.windows(9).position(|part| part == b"\x08native+5").expect("it tells its host");
     told.splice(host..host + 9, *b"\x06native");
     it.call(1, |replica, turn| replica.receive(&[told], turn));
     let ends = r#"{"add":["a"],"expires_in":60}"#;

@@ -252,8 +252,10 @@ mod tests {
     fn a_key_without_an_entry_has_the_empty_value() {
         for data_type in DataType::ALL {
             let expected = match data_type {
-                DataType::GSet | DataType::OrSet | DataType::RwSet | DataType::MvRegister => json!([]),
-                DataType::Map => json!({}),
+                DataType::GSet | DataType::OrSet | DataType::RwSet | DataType::TwoPSet | DataType::MvRegister => {
+                    json!([])
+                }
+                DataType::Map | DataType::Pair => json!({}),
                 _ => Value::Null,
             };
             assert_eq!(body(&Answer::value("k", data_type, None, None))["value"], expected, "{data_type:?}");
@@ -262,7 +264,10 @@ mod tests {
 
     #[test]
     fn no_content_is_empty() {
-        assert_eq!(Answer::no_content(), Answer { status: 204, headers: Vec::new(), body: Vec::new() });
+        assert_eq!(
+            Answer::no_content(),
+            Answer { status: 204, headers: Vec::new(), body: Vec::new(), is_filling: false }
+        );
     }
 
     #[test]
@@ -424,6 +429,9 @@ mod tests {
                 rescued: 45,
                 inherited: 46,
             },
+            views: crate::views::ViewsStatus::default(),
+            triggers: crate::api::TriggersView { waiting: 50, due: 51, fired: 52, failed: 53 },
+            leases: crate::api::LeasesView { open: 54, granted: 55, refused: 56 },
             sent: TrafficView { frames: 21, bytes: 22 },
             received: TrafficView { frames: 23, bytes: 24 },
             clocks_off: vec![ClockView { name: "m", ahead_ms: -32 }],
@@ -441,6 +449,8 @@ mod tests {
                 "folding": {"folded": 43, "until": 44, "waits_for": "member", "member": "m", "entries": 48, "offline": 47, "rescued": 45, "inherited": 46},
                 "combining": {"active": true, "shares": 25, "sent": 26},
                 "log": {"bound_bytes": 27, "new_bytes": 28, "snapshot": 29, "written": 30, "replaying": false},
+                "views": {"count": 0, "bytes": 0, "filling": 0}, "leases": {"open": 54, "granted": 55, "refused": 56},
+                "triggers": {"waiting": 50, "due": 51, "fired": 52, "failed": 53},
                 "sent": {"frames": 21, "bytes": 22}, "received": {"frames": 23, "bytes": 24},
                 "clocks_off": [{"name": "m", "ahead_ms": -32}],
             })
@@ -453,14 +463,15 @@ mod tests {
         let mut write = Write::begin(&mut store, WriterId(1), usize::MAX);
         for (name, data_type) in keys {
             let cell = Cell::of_key(name, *data_type);
-            if *data_type == DataType::Map {
+            if data_type.has_fields() {
                 for (field, leaf) in [("a", DataType::GSet), ("a", DataType::OrSet), ("b", DataType::GSet)] {
                     write.put(&Cell { path: vec![field.into()], leaf, ..cell.clone() }, b"1").unwrap();
                 }
                 write.put(&Cell { path: vec!["b".into(), "c".into()], leaf: DataType::GSet, ..cell }, b"1").unwrap();
             } else {
                 // Counters parse what they are given.
-                let payload: &[u8] = if *data_type == DataType::PnCounter { &[1, 0] } else { &[1] };
+                let payload: &[u8] =
+                    if data_type.is_counter() && *data_type != DataType::GCounter { &[1, 0] } else { &[1] };
                 write.put(&cell, payload).unwrap();
             }
         }
@@ -486,7 +497,7 @@ mod tests {
     #[test]
     fn keys_of_all_types_are_listed_once_each() {
         let keys: BTreeSet<_> = DataType::ALL.map(|data_type| ("k".to_owned(), data_type)).into_iter().collect();
-        let (listed, next) = listed(&store_of(&keys), &first_page("", 13));
+        let (listed, next) = listed(&store_of(&keys), &first_page("", DataType::ALL.len()));
         assert_eq!((listed.into_iter().collect::<BTreeSet<_>>(), next), (keys, None));
         assert_eq!(Answer::keys(&Store::new(), &first_page("", 1)).body, br#"{"keys":[]}"#);
     }

@@ -260,7 +260,7 @@ mod tests {
         assert_eq!(first("p", None), Cell::of_key("p", DataType::GCounter));
         assert_eq!(first("p", Some(("a", DataType::GSet))), Cell::of_key("p", DataType::GCounter));
         assert_eq!(first("p", Some(("pq", DataType::GSet))), Cell::of_key("pq", DataType::OrSet));
-        assert_eq!(first("p", Some(("z", DataType::IVar))), Cell::of_key("z\0", DataType::GCounter));
+        assert_eq!(first("p", Some(("z", DataType::Pair))), Cell::of_key("z\0", DataType::GCounter));
     }
 
     proptest! {

@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn every_type_can_be_a_field() {
+    fn fields_have_every_type_that_they_may() {
         let mut site = Site::new(1);
         for (data_type, operation, value) in [
             (DataType::GCounter, r#""increment":1"#, "1"),
@@ -228,6 +228,8 @@ mod tests {
             (DataType::MaxRegister, r#""set":7"#, "7"),
             (DataType::MinRegister, r#""set":7"#, "7"),
             (DataType::IVar, r#""set":7"#, "7"),
+            (DataType::LexCounter, r#""decrement":1"#, "-1"),
+            (DataType::TwoPSet, r#""add":[1]"#, "[1]"),
             (DataType::Map, r#""update":{"in":{"type":"gcounter","increment":1}}"#, r#"{"in":{"gcounter":1}}"#),
         ] {
             let name = data_type.name();
@@ -235,7 +237,8 @@ mod tests {
             let read = read_map(&site).unwrap();
             assert!(read.contains(&format!(r#""{name}":{value}"#)), "{name}: {read}");
         }
-        let leaves = DataType::ALL.into_iter().filter(|data_type| *data_type != DataType::Map);
+        let leaves =
+            DataType::ALL.into_iter().filter(|data_type| data_type.can_be_field() && *data_type != DataType::Map);
         let types = leaves.chain([DataType::Map]).map(|data_type| format!("\"{}\":", data_type.name()));
         let read = read_map(&site).unwrap();
         let places: Vec<usize> = types.map(|name| read.find(&name).unwrap()).collect();

@@ -383,7 +383,7 @@ mod tests {
     }
 
     /// An operation of each name, with an argument that some type takes.
-    const OPERATIONS: [(&str, &str); 9] = [
+    const OPERATIONS: [(&str, &str); 12] = [
         ("increment", "1"),
         ("decrement", "1"),
         ("add", "[1]"),
@@ -392,13 +392,18 @@ mod tests {
         ("enable", "true"),
         ("disable", "true"),
         ("update", "{}"),
+        ("unlock", "true"),
+        ("fst", r#"{"type":"gcounter","increment":1}"#),
+        ("snd", r#"{"type":"ewflag","enable":true}"#),
         ("delete", "true"),
     ];
 
     fn has(data_type: DataType) -> &'static [&'static str] {
         match data_type {
             DataType::GCounter => &["increment"],
-            DataType::PnCounter => &["increment", "decrement"],
+            DataType::PnCounter | DataType::LexCounter => &["increment", "decrement"],
+            DataType::BCounter => &["increment", "decrement", "unlock"],
+            DataType::Pair => &["fst", "snd"],
             DataType::GSet => &["add"],
             DataType::OrSet | DataType::RwSet | DataType::TwoPSet => &["add", "remove"],
             DataType::LwwRegister
@@ -406,7 +411,7 @@ mod tests {
             | DataType::MaxRegister
             | DataType::MinRegister
             | DataType::IVar => &["set"],
-            DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold => &[],
+            DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold | DataType::Catalog => &[],
             DataType::EwFlag | DataType::DwFlag => &["enable", "disable"],
             DataType::Map => &["update", "remove"],
         }

@@ -51,21 +51,10 @@ pub enum Part {
 }
 
 /// Every type; maps come more often, since they hold all the others.
-const MIXED: [DataType; 16] = {
-    let mut types = [DataType::Map; 16];
+const MIXED: [DataType; 20] = {
+    let mut types = [DataType::Map; 20];
     let mut at = 0;
     while at < DataType::ALL.len() {
-        types[at] = DataType::ALL[at];
-        at += 1;
-    }
-    types
-};
-
-/// Those that a map's leaf can have.
-const PLAIN: [DataType; 12] = {
-    let mut types = [DataType::IVar; 12];
-    let mut at = 0;
-    while at < 11 {
         types[at] = DataType::ALL[at];
         at += 1;
     }
@@ -165,12 +154,13 @@ fn operation(types: &'static [DataType]) -> impl Strategy<Value = Keyed> {
 /// An operation that a type has; of a map, at most so deep.
 fn on_type(data_type: DataType, depth: usize) -> BoxedStrategy<Operation> {
     match data_type {
-        DataType::GCounter => amount().prop_map(Operation::Increment).boxed(),
-        DataType::PnCounter => {
+        // A `bcounter` falls only by leases, which take a replica.
+        DataType::GCounter | DataType::BCounter => amount().prop_map(Operation::Increment).boxed(),
+        DataType::PnCounter | DataType::LexCounter => {
             prop_oneof![amount().prop_map(Operation::Increment), amount().prop_map(Operation::Decrement)].boxed()
         }
         DataType::GSet => elements().prop_map(Operation::Add).boxed(),
-        DataType::OrSet | DataType::RwSet => {
+        DataType::OrSet | DataType::RwSet | DataType::TwoPSet => {
             prop_oneof![3 => elements().prop_map(Operation::Add), 2 => elements().prop_map(Operation::Remove)].boxed()
         }
         DataType::LwwRegister | DataType::MvRegister | DataType::IVar => {
@@ -180,8 +170,8 @@ fn on_type(data_type: DataType, depth: usize) -> BoxedStrategy<Operation> {
             select(&NUMBERS[..]).prop_map(|value| Operation::Set(value.to_owned())).boxed()
         }
         DataType::EwFlag | DataType::DwFlag => any::<bool>().prop_map(Operation::Flag).boxed(),
-        DataType::Map => on_map(depth),
-        DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold => {
+        DataType::Map | DataType::Pair => on_map(depth),
+        DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold | DataType::Catalog => {
             unreachable!("no key has this type")
         }
     }
@@ -189,7 +179,8 @@ fn on_type(data_type: DataType, depth: usize) -> BoxedStrategy<Operation> {
 
 fn on_map(depth: usize) -> BoxedStrategy<Operation> {
     let field = move |name: String| {
-        let types = prop_oneof![5 => select(&PLAIN[..]), 2 => Just(DataType::Map)];
+        let plain: Vec<_> = DataType::ALL.into_iter().filter(|it| it.can_be_field() && !it.has_fields()).collect();
+        let types = prop_oneof![5 => select(plain), 2 => Just(DataType::Map)];
         types.prop_flat_map(move |inner| {
             let inner = if depth == 0 { DataType::OrSet } else { inner };
             let name = name.clone();

@@ -80,7 +80,11 @@ impl Model {
             Operation::Add(elements) => {
                 for element in elements {
                     // A grow-only set says nothing of an element that it has.
-                    if at.leaf != DataType::GSet || !self.elements(view, at).contains(&**element) {
+                    let is_there = at.leaf == DataType::GSet && self.elements(view, at).contains(&**element);
+                    // Nor does a two-phase set of one that was removed.
+                    let is_removal = |act: &&Act| act.what == What::Remove(element.clone());
+                    let is_out = at.leaf == DataType::TwoPSet && self.standing(view, at).iter().any(is_removal);
+                    if !is_there && !is_out {
                         self.act(view, author, at, What::Add(element.clone()));
                     }
                 }
@@ -88,7 +92,7 @@ impl Model {
             Operation::Remove(elements) => {
                 for element in elements {
                     // A remove-wins set says that an element is not there even if it never was.
-                    if at.leaf == DataType::RwSet || self.elements(view, at).contains(&**element) {
+                    if at.leaf.keeps_removals() || self.elements(view, at).contains(&**element) {
                         self.act(view, author, at, What::Remove(element.clone()));
                     }
                 }
@@ -118,6 +122,7 @@ impl Model {
             }
             Operation::Delete => self.drop_under(view, author, at, &[]),
             Operation::Lasting(..) => unreachable!("time stands still in these histories"),
+            Operation::Spend(..) | Operation::Unlock | Operation::Record(..) => unreachable!("these take a replica"),
         }
         Ok(())
     }
@@ -162,7 +167,7 @@ impl Model {
             let value = self.value(view, &place)?;
             Some((place, value))
         });
-        if key_type != DataType::Map {
+        if !key_type.has_fields() {
             return values.map(|(_, value)| value).next();
         }
         let mut map = json!({});
@@ -187,7 +192,7 @@ impl Model {
     fn value(&self, view: &View, at: &Place) -> Option<String> {
         let array = |values: BTreeSet<&str>| format!("[{}]", Vec::from_iter(values).join(","));
         match at.leaf {
-            DataType::GCounter | DataType::PnCounter => {
+            DataType::GCounter | DataType::PnCounter | DataType::BCounter | DataType::LexCounter => {
                 let totals = self.totals(view, at);
                 (!totals.is_empty()).then(|| totals.values().sum::<i128>().to_string())
             }
@@ -195,7 +200,7 @@ impl Model {
                 let elements = self.elements(view, at);
                 (!elements.is_empty()).then(|| array(elements))
             }
-            DataType::RwSet => {
+            DataType::RwSet | DataType::TwoPSet => {
                 let statements = self.standing(view, at);
                 let said = |act: &&Act| matches!(act.what, What::Add(_) | What::Remove(_));
                 statements.iter().any(said).then(|| array(self.elements(view, at)))
@@ -220,7 +225,13 @@ impl Model {
                 (said(true) || said(false)).then(|| value.to_string())
             }
             DataType::MaxRegister | DataType::MinRegister => self.extreme(view, at).map(str::to_owned),
-            DataType::Map | DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold => {
+            DataType::Map
+            | DataType::Pair
+            | DataType::Catalog
+            | DataType::Expiry
+            | DataType::Baseline
+            | DataType::Repeat
+            | DataType::Fold => {
                 unreachable!("it has no value of its own")
             }
         }
@@ -286,7 +297,7 @@ impl Model {
                         added.insert(&**element);
                     }
                 }
-                What::Remove(element) if act.place == *at && at.leaf == DataType::RwSet => {
+                What::Remove(element) if act.place == *at && at.leaf.keeps_removals() => {
                     let is_over = |later: &Act| later.what == What::Drop || later.what == What::Add(element.clone());
                     if stands(&is_over) {
                         removed.insert(&**element);

@@ -48,6 +48,8 @@ fn body() -> impl Strategy<Value = Body> {
         1 => chunk().prop_map(Body::Share),
         1 => combined().prop_map(Body::Combined),
         1 => Just(Body::SnapshotDue),
+        1 => chunk().prop_map(Body::Lease),
+        1 => (".{0,8}", any::<u64>()).prop_map(|(name, id)| Body::Fire(name, id)),
         1 => any::<u64>().prop_map(Body::Probe),
         1 => (any::<(u64, u64, u128, u64)>(), any::<BTreeSet<u32>>()).prop_map(|((to, number, id, seq), counters)| {
             Body::Handover(Handover { to, number, last: Dot { writer: WriterId(id), seq: Seq(seq) }, counters })

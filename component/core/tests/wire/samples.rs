@@ -3,6 +3,7 @@
 
 use dayfly_core::api::Token;
 use dayfly_core::brief::Brief;
+use dayfly_core::catalog::Catalog;
 use dayfly_core::cell::{Cell, DataType};
 use dayfly_core::chunk::{Chunk, ChunkEntry, ChunkPart, SEQ_END};
 use dayfly_core::clock::Stamp;
@@ -358,6 +359,10 @@ fn frames() -> Vec<(&'static str, Frame)> {
             })),
         ),
         ("delta-folding", frame(Body::Delta(folding()))),
+        ("delta-programs", frame(Body::Delta(programs()))),
+        ("link-programs", frame(link(11, None, &programs(), &[]))),
+        ("lease", frame(Body::Lease(lease()))),
+        ("fire", frame(Body::Fire("ad/1".to_owned(), 1 << 60))),
         ("snapshot-due", frame(Body::SnapshotDue)),
         ("link", frame(link(7, Some(claim(true)), &whole(&state), &[FIRST]))),
         ("link-every-type", frame(link(251, None, &every_type(), &[]))),
@@ -390,6 +395,35 @@ fn folding() -> Chunk {
     ] {
         write.put(&cell, &entry.payload()).expect("there is room");
     }
+    write.commit();
+    whole(&store)
+}
+
+/// The types of Lasp, and a record in each catalog that has such.
+fn programs() -> Chunk {
+    let record = |within, text: &str| (DataType::Catalog, Operation::Record(within, Some(text.to_owned())));
+    let in_pair = vec![("fst".to_owned(), DataType::LexCounter, Operation::Decrement(2))];
+    let mut store = Store::new();
+    let mut write = Write::begin(&mut store, FIRST, usize::MAX);
+    for (data_type, operation) in [
+        (DataType::BCounter, Operation::Increment(5)),
+        (DataType::LexCounter, Operation::Decrement(300)),
+        (DataType::TwoPSet, Operation::Remove(vec!["1".to_owned()])),
+        (DataType::Pair, Operation::Update(in_pair)),
+        record(Catalog::Views, r#"{"from":{"prefix":""}}"#),
+        record(Catalog::Triggers, r#"{"call":{"url":"http://a/"},"when":{"until":[],"view":"it"}}"#),
+        record(Catalog::Runs, r#"{"is_done":true,"attempts":1,"error":null,"at":7,"id":9}"#),
+    ] {
+        types::apply(&mut write, "it", data_type, &operation, Stamp(1 << 40)).expect("the operation is valid");
+    }
+    write.commit();
+    whole(&store)
+}
+
+fn lease() -> Chunk {
+    let mut store = Store::new();
+    let mut write = Write::begin(&mut store, SECOND, usize::MAX);
+    types::rights::lease(&mut write, &("stock".to_owned(), 3), Timestamp(1 << 40)).expect("there is room");
     write.commit();
     whole(&store)
 }

@@ -86,6 +86,8 @@ fn kind(body: &Body) -> &'static str {
         Body::SnapshotDue => "snapshot due",
         Body::Probe(_) => "probe",
         Body::Handover(_) => "handover",
+        Body::Lease(_) => "lease",
+        Body::Fire(..) => "fire",
         Body::Link(_) => "link",
         Body::Near(_) => "brief answer",
     }
@@ -103,7 +105,8 @@ pub fn frame(frame: &Frame) -> Value {
         "says": kind(body),
         "body": match body {
             Body::Beat | Body::Wake | Body::SnapshotDue => Value::Null,
-            Body::Delta(writes) | Body::Share(writes) => chunk(writes),
+            Body::Delta(writes) | Body::Share(writes) | Body::Lease(writes) => chunk(writes),
+            Body::Fire(name, id) => json!({ "trigger": name, "id": id }),
             Body::Probe(number) => json!(number),
             Body::Handover(it) => json!({
                 "to": it.to, "number": it.number, "last": format!("{:?}", it.last), "counters": it.counters,

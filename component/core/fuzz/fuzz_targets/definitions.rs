@@ -1,0 +1,41 @@
+//! Definitions of views and triggers, and the URLs in them. Any text is taken or refused, and what is taken can be computed.
+
+#![no_main]
+
+use dayfly_core::config::Config;
+use dayfly_core::http::Request;
+use dayfly_core::replica::Replica;
+use dayfly_core::time::{Timestamp, Turn};
+use dayfly_core::triggers::url::{Hosts, Url};
+use libfuzzer_sys::fuzz_target;
+
+const DATA: &str =
+    r#"[{"type":"orset","key":"a","add":[1,-0.5,1e30,"x",[2],{"a":1}]},{"type":"gcounter","key":"b","increment":3}]"#;
+
+fuzz_target!(|text: &str| {
+    let (first, second) = text.split_once('\n').unwrap_or((text, ""));
+    if let Ok(url) = Url::parse(first).and_then(|url| url.follow(second)) {
+        // A slash may have been added to one that was as long as it may be.
+        assert!(Url::parse(&url.to_string()).map_or(text.len() > 2_000, |again| again == url));
+        assert!(Hosts::parse(&url.authority()).is_ok_and(|hosts| hosts.check(&url).is_ok()));
+    }
+    let mut turn = Turn { now: Timestamp(1 << 40), chance: &mut || 7 };
+    let (mut replica, _) =
+        Replica::start(Config { bootstrap_ms: 0, ..Config::usual("fuzz") }, &mut turn).expect("it is the usual one");
+    replica.wake(Timestamp(1 << 41), &mut turn);
+    for (method, path, body) in [
+        ("PUT", "/v1/views/v", first),
+        ("PUT", "/v1/triggers/t", second),
+        ("POST", "/v1/batch", DATA),
+        ("GET", "/v1/views/v", ""),
+        ("DELETE", "/v1/data/orset/a", ""),
+        ("GET", "/v1/views/v", ""),
+        ("GET", "/v1/triggers", ""),
+    ] {
+        let request = Request { method: method.into(), path: path.into(), body: body.into(), ..Request::default() };
+        let answer = replica.invoke(&request, &mut turn).body;
+        assert!(
+            answer.is_empty() || dayfly_core::json::check(str::from_utf8(&answer).expect("answers are UTF-8")).is_ok()
+        );
+    }
+});

@@ -1,0 +1,315 @@
+//! Views against a sequential model, which computes each query anew from the keys that the same replica shows.
+
+mod life;
+
+use std::collections::BTreeMap;
+
+use dayfly_core::config::Config;
+use dayfly_core::http::Request;
+use dayfly_core::time::Timestamp;
+use life::{BEGIN, CLUSTER, Life, bodies, draw};
+use serde_json::{Value, json};
+
+fn awake(mut life: Life) -> Life {
+    life.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 3_000_000), turn));
+    life
+}
+
+impl Life {
+    fn get(&mut self, at: u64, path: &str, query: &str) -> (u16, Value) {
+        let request = Request { method: "GET".into(), path: path.into(), query: query.into(), ..Request::default() };
+        let answer = self.call(at, |replica, turn| replica.invoke(&request, turn));
+        (answer.status, serde_json::from_slice(&answer.body).expect("answers are JSON"))
+    }
+
+    /// Gives the frames.
+    fn change(&mut self, at: u64, method: &str, path: &str, body: &Value) -> Vec<Vec<u8>> {
+        let answer = self.ask(at, method, path, &body.to_string());
+        assert!(answer.status < 300, "{body}: {}", String::from_utf8_lossy(&answer.body));
+        bodies(&answer.effects)
+    }
+}
+
+/// The rows of a query. `keys`: those of `GET /v1/data`.
+fn rows(query: &Value, keys: &[Value], views: &[Value]) -> Vec<Value> {
+    let from = &query["from"];
+    let first = match (from["view"].as_str(), from["prefix"].as_str()) {
+        (Some(name), _) => rows(&views[name.parse::<usize>().unwrap()], keys, views),
+        (_, Some(prefix)) => {
+            let fits = |key: &&Value| {
+                key["key"].as_str().unwrap().starts_with(prefix)
+                    && (from["type"].is_null() || key["type"] == from["type"])
+            };
+            keys.iter()
+                .filter(fits)
+                .map(|key| json!({"key": key["key"], "type": key["type"], "value": key["value"]}))
+                .collect()
+        }
+        _ => match keys
+            .iter()
+            .find(|key| key["key"] == from["key"] && key["type"] == from["type"])
+            .map(|key| &key["value"])
+        {
+            Some(Value::Array(elements)) => elements.clone(),
+            Some(Value::Object(fields)) => {
+                let types = fields
+                    .iter()
+                    .flat_map(|(name, types)| types.as_object().unwrap().iter().map(move |typed| (name, typed)));
+                types
+                    .map(|(name, (data_type, value))| json!({"key": name, "type": data_type, "value": value}))
+                    .collect()
+            }
+            value => value.cloned().into_iter().collect(),
+        },
+    };
+    query["steps"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .fold(first, |rows_so_far, it| step(it, rows_so_far, &|other| rows(other, keys, views)))
+}
+
+fn step(step: &Value, mut rows: Vec<Value>, of: &dyn Fn(&Value) -> Vec<Value>) -> Vec<Value> {
+    let member = |row: &Value, pointer: &Value| row.pointer(pointer.as_str().unwrap()).cloned();
+    let distinct = |mut rows: Vec<Value>| {
+        rows.sort_by_key(Value::to_string);
+        rows.dedup();
+        rows
+    };
+    let (name, argument) = step.as_object().unwrap().iter().find(|(name, _)| !name.ends_with("by")).unwrap();
+    match &**name {
+        "filter" => {
+            let (pointer, tests) = argument.as_object().unwrap().iter().next().unwrap();
+            let (test, value) = tests.as_object().unwrap().iter().next().unwrap();
+            rows.retain(|row| {
+                row.pointer(pointer).is_some_and(|found| match &**test {
+                    "gte" => found.as_i64().is_some_and(|number| Some(number) >= value.as_i64()),
+                    "lt" => found.as_i64().is_some_and(|number| Some(number) < value.as_i64()),
+                    "eq" => found == value,
+                    "ne" => found != value,
+                    "contains" => found.as_array().is_some_and(|elements| elements.contains(value)),
+                    _ => member(row, value).as_ref() == Some(found),
+                })
+            });
+            rows
+        }
+        "map" => rows.iter().filter_map(|row| member(row, argument)).collect(),
+        "distinct" => distinct(rows),
+        "top" => {
+            let mut ranked: Vec<_> =
+                rows.into_iter().filter_map(|row| Some((-member(&row, &step["by"])?.as_i64()?, row))).collect();
+            ranked.sort_by_key(|(rank, row)| (*rank, row.to_string()));
+            ranked.into_iter().take(argument.as_u64().unwrap() as usize).map(|(_, row)| row).collect()
+        }
+        "union" => distinct([rows, of(argument)].concat()),
+        "intersection" => distinct(of(argument).into_iter().filter(|row| rows.contains(row)).collect()),
+        "product" => of(argument).iter().flat_map(|right| rows.iter().map(move |left| json!([left, right]))).collect(),
+        function => {
+            let number = |row: &Value| if function == "count" { Some(1) } else { member(row, argument)?.as_i64() };
+            let result = |numbers: Vec<i64>| match function {
+                "min" => numbers.into_iter().min(),
+                "max" => numbers.into_iter().max(),
+                _ => Some(numbers.iter().sum()),
+            };
+            let Some(by) = step.get("group_by") else {
+                return result(rows.iter().filter_map(number).collect()).map(Value::from).into_iter().collect();
+            };
+            let mut groups: BTreeMap<String, (Value, Vec<i64>)> = BTreeMap::new();
+            for (group, number) in rows.iter().filter_map(|row| member(row, by).zip(number(row))) {
+                groups.entry(group.to_string()).or_insert((group, Vec::new())).1.push(number);
+            }
+            groups.into_values().map(|(group, numbers)| json!({"key": group, "value": result(numbers)})).collect()
+        }
+    }
+}
+
+struct Dice(u64);
+
+impl Dice {
+    fn below(&mut self, end: usize) -> usize {
+        draw(&mut self.0) as usize % end
+    }
+
+    fn pick<T: Clone>(&mut self, all: &[T]) -> T {
+        all[self.below(all.len())].clone()
+    }
+
+    fn key(&mut self) -> (&'static str, &'static str) {
+        (
+            self.pick(&["pncounter", "pncounter", "orset", "rwset", "twopset", "mvregister", "map"]),
+            self.pick(&["a", "a1", "a2", "b"]),
+        )
+    }
+
+    fn operation(&mut self) -> Value {
+        let ((data_type, key), number, undoes) = (self.key(), self.below(4), self.below(3) == 0);
+        let field = self.pick(&["f", "g"]);
+        let (name, argument) = match data_type {
+            _ if self.below(12) == 0 => ("delete", json!(true)),
+            "pncounter" => (if undoes { "decrement" } else { "increment" }, json!(number)),
+            "mvregister" => ("set", json!(number)),
+            "map" if undoes => ("remove", json!([field])),
+            "map" => ("update", json!({field: {"type": self.pick(&["gcounter", "lexcounter"]), "increment": number}})),
+            _ => (if undoes { "remove" } else { "add" }, json!([number])),
+        };
+        let mut operation = json!({"type": data_type, "key": key, name: argument});
+        if ["add", "set", "update"].contains(&name) && self.below(5) == 0 {
+            operation["expires_in"] = json!(2);
+        }
+        operation
+    }
+
+    /// One that may use the first so many views.
+    fn query(&mut self, views: usize, depth: usize) -> Value {
+        let (data_type, key) = self.key();
+        let from = match self.below(5) {
+            0 if views > 0 => json!({"view": self.below(views).to_string()}),
+            1 => json!({"prefix": key, "type": data_type}),
+            2 => json!({"type": data_type, "key": key}),
+            _ => json!({"prefix": self.pick(&["", "a"])}),
+        };
+        json!({"from": from, "steps": (0..self.below(3)).map(|_| self.step(depth)).collect::<Vec<_>>()})
+    }
+
+    fn step(&mut self, depth: usize) -> Value {
+        let pointer = self.pick(&["/value", "/value", "/value", "", "/0/value", "/value/0"]);
+        let mut step = match self.below(if depth > 0 { 10 } else { 7 }) {
+            0 => json!({"filter": {pointer: {self.pick(&["gte", "lt", "eq", "ne", "contains"]): self.below(3)}}}),
+            1 => json!({"filter": {"/0/key": {"same_as": "/1/key"}}}),
+            2 => json!({"map": pointer}),
+            3 => json!({self.pick(&["distinct", "count"]): true}),
+            4 => json!({"top": 1 + self.below(3), "by": pointer}),
+            5 | 6 => json!({self.pick(&["sum", "min", "max"]): pointer}),
+            _ => json!({self.pick(&["union", "intersection", "product"]): self.query(0, depth - 1)}),
+        };
+        if ["count", "sum", "min", "max"].iter().any(|name| step.get(name).is_some()) && self.below(2) == 0 {
+            step["group_by"] = json!(self.pick(&["/key", "/type"]));
+        }
+        step
+    }
+}
+
+/// The rows in the value of a view, in one order.
+fn sorted(value: Value) -> Vec<String> {
+    let mut rows: Vec<String> = match value {
+        Value::Array(rows) => rows.iter().map(Value::to_string).collect(),
+        Value::Null => Vec::new(),
+        number => vec![number.to_string()],
+    };
+    rows.sort();
+    rows
+}
+
+#[test]
+fn views_equal_the_model_under_random_changes() {
+    let (mut compared, mut with_rows) = (0, 0);
+    for seed in 0..150 {
+        let mut dice = Dice(seed);
+        let mut lives = [awake(Life::start("one", 32, seed)), awake(Life::start("two", 32, !seed))];
+        let (mut under_way, mut views) = ([Vec::new(), Vec::new()], Vec::new());
+        for at in (1..60).map(|step| step * 100) {
+            let side = dice.below(2);
+            let batch: Value = (0..=dice.below(3)).map(|_| dice.operation()).collect();
+            under_way[1 - side].extend(lives[side].change(at, "POST", "/v1/batch", &batch));
+            if views.len() < 4 && dice.below(5) == 0 {
+                let query = dice.query(views.len(), 1);
+                under_way[1].extend(lives[0].change(at, "PUT", &format!("/v1/views/{}", views.len()), &query));
+                views.push(query);
+            }
+            // In any order, and some twice.
+            for _ in 0..dice.below(4).min(under_way[side].len()) {
+                let which = dice.below(under_way[side].len());
+                let frame =
+                    if dice.below(8) == 0 { under_way[side][which].clone() } else { under_way[side].remove(which) };
+                lives[side].call(at, |replica, turn| replica.receive(&[frame], turn));
+            }
+            let keys = lives[side].get(at, "/v1/data", "").1["values"].take();
+            for (name, query) in views.iter().enumerate() {
+                let (status, mut answer) = lives[side].get(at, &format!("/v1/views/{name}"), "");
+                if side == 1 && [404, 409].contains(&status) {
+                    // A definition is still under way.
+                    continue;
+                }
+                assert!(status == 200 && answer["filling"].is_null(), "seed {seed}: {answer}");
+                let expected = rows(query, keys.as_array().unwrap(), &views);
+                (compared, with_rows) = (compared + 1, with_rows + usize::from(!expected.is_empty()));
+                assert_eq!(
+                    sorted(answer["value"].take()),
+                    sorted(expected.into()),
+                    "seed {seed}, at {at}: {query} of {keys}"
+                );
+            }
+        }
+    }
+    assert!(with_rows * 3 > compared && compared > 20_000, "{with_rows} of {compared} had rows");
+}
+
+fn counters(from: usize, to: usize) -> Value {
+    (from..to).map(|number| json!({"type": "gcounter", "key": format!("k{number:05}"), "increment": 1})).collect()
+}
+
+fn with_counters(count: usize, store_bytes: u64) -> Life {
+    let config = Config { bootstrap_ms: 0, store_bytes, ..Config::usual(CLUSTER) };
+    let mut life = awake(Life::with("it", config, 1));
+    for from in (0..count).step_by(500) {
+        life.change(1, "POST", "/v1/batch", &counters(from, from + 500));
+    }
+    life
+}
+
+#[test]
+fn a_large_view_is_marked_while_it_fills_and_then_follows_a_change_at_once() {
+    let mut it = with_counters(40_000, 64 << 20);
+    let filling = |it: &mut Life| it.get(2, "/v1/status", "").1["views"]["filling"] == 1;
+    it.change(2, "PUT", "/v1/views/all", &json!({"from": {"prefix": "k"}, "steps": [{"sum": "/value"}]}));
+    let watched =
+        it.replica.watch(&Request { method: "GET".into(), path: "/v1/views/all".into(), ..Request::default() });
+    let first = it.ask(2, "GET", "/v1/views/all", "");
+    assert!(
+        first.headers.contains(&("dayfly-complete".into(), "false".into()))
+            && first.body.ends_with(br#""filling":true}"#)
+    );
+    assert!(first.effects.next_tick == Some(Timestamp(BEGIN + 2)) && !first.effects.quiet);
+    // Behind the place that the fill has reached, and before it.
+    it.change(2, "POST", "/v1/batch", &json!([counters(0, 1)[0], counters(39_999, 40_000)[0]]));
+    assert!(filling(&mut it) && it.call(2, |replica, turn| replica.changed(turn)).is_empty());
+    while filling(&mut it) {
+        it.call(2, |replica, turn| replica.tick(turn));
+    }
+    assert_eq!(it.call(2, |replica, turn| replica.changed(turn)), [watched]);
+    assert_eq!(it.get(2, "/v1/views/all", "until=40002"), (200, json!({"view": "all", "value": 40_002})));
+    // To compute it anew would take hundreds of calls.
+    it.change(2, "POST", "/v1/batch", &counters(7, 8));
+    assert_eq!(it.call(2, |replica, turn| replica.changed(turn)), [watched]);
+    assert_eq!(it.get(2, "/v1/views/all", "until=40004").0, 503);
+}
+
+#[test]
+fn a_view_that_is_too_large_is_given_up_alone() {
+    let mut it = with_counters(2_000, 1 << 20);
+    let all = json!({"from": {"prefix": ""}, "steps": [{"map": "/key"}]});
+    it.change(2, "PUT", "/v1/views/small", &json!({"from": {"prefix": ""}, "steps": [{"count": true}]}));
+    it.change(2, "PUT", "/v1/views/pairs", &json!({"from": {"prefix": ""}, "steps": [{"product": all}]}));
+    let (status, answer) = it.get(2, "/v1/views/pairs", "");
+    assert_eq!((status, &answer["error"]["code"]), (507, &json!("view_too_large")));
+    assert_eq!(it.get(2, "/v1/views/small", "").1["value"], 2_000);
+}
+
+#[test]
+fn sums_are_exact_whatever_came_and_went() {
+    let mut it = awake(Life::start("it", 32, 1));
+    it.change(1, "PUT", "/v1/views/sum", &json!({"from": {"type": "orset", "key": "k"}, "steps": [{"sum": ""}]}));
+    let cases = [
+        (r#"{"add":[0.1,0.2,"x"]}"#, "0.3"),
+        (r#"{"add":[1e27,-1]}"#, "999999999999999999999999999.3"),
+        (r#"{"add":[1e40]}"#, "null"),
+        (r#"{"remove":[1e27,1e40]}"#, "-0.7"),
+    ];
+    for (operation, sum) in cases {
+        assert_eq!(it.ask(1, "POST", "/v1/data/orset/k", operation).status, 200);
+        assert_eq!(
+            String::from_utf8(it.ask(1, "GET", "/v1/views/sum", "").body).unwrap(),
+            format!(r#"{{"view":"sum","value":{sum}}}"#)
+        );
+    }
+}
