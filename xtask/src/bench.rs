@@ -26,7 +26,9 @@ const LAMBDA: &str = "lambda";
 const SPIN: &str = "spin";
 /// Of clients that follow a value.
 const WATCHES: &str = "watches";
-const BENCHES: [&str; 6] = [OPERATIONS, DISSEMINATION, HTTP, LAMBDA, SPIN, WATCHES];
+/// Of a change that a view follows.
+const VIEWS: &str = "views";
+const BENCHES: [&str; 7] = [OPERATIONS, DISSEMINATION, HTTP, LAMBDA, SPIN, WATCHES, VIEWS];
 
 /// What the bench of HTTP compares with and loads by: programs, and Debian's packages of the same names.
 const PEERS: [&str; 3] = ["wrk", "redis-server", "webdis"];
@@ -39,8 +41,8 @@ const ZIP_VARIABLE: &str = "DAYFLY_BENCH_ZIP";
 pub struct Choice {
     /// Only benchmarks whose name contains this. Those over a RabbitMQ, which is started for them, are run if it
     /// begins with "dissemination", as in `dissemination/direct/8`, with "lambda", as in `lambda/start`, with "spin", as
-    /// in `spin/cold/1MB`, or with "http"; the others if it does not, and that of clients that follow a value with
-    /// "watches"; without it those of operations and of dissemination, since the others take long.
+    /// in `spin/cold/1MB`, or with "http"; the others if it does not, that of clients that follow a value with
+    /// "watches", and that of views with "views"; without it those of operations and of dissemination, since the others take long.
     #[arg(verbatim_doc_comment)]
     filter: Option<String>,
     /// Measure less, in less time.
@@ -95,7 +97,7 @@ pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &Component, 
             Application::package_all(workspace, toolchain, component)?[0].announce_to(&mut cargo);
         }
         // It is ended when it is dropped, also if the bench fails.
-        let needs_broker = ![OPERATIONS, WATCHES].contains(&bench);
+        let needs_broker = ![OPERATIONS, WATCHES, VIEWS].contains(&bench);
         let rabbitmq = needs_broker.then(|| RabbitMq::start_anew(workspace, "rabbitmq-benches")).transpose()?;
         rabbitmq.iter().for_each(|rabbitmq| rabbitmq.announce_to(&mut cargo));
         command::run(&mut cargo)?;

@@ -1,0 +1,108 @@
+//! What one change costs with a view over all keys, in the component, at several sizes of the store.
+
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use clap::Parser;
+use dayfly_engine::contract::{Config, Frame, Receipt, Request, Verdict};
+use dayfly_engine::{Chance, Instance, Limits, Runtime, SystemWorld, World, usual_config};
+use dayfly_tests::bench::Arguments;
+use dayfly_tests::component::component_file;
+use serde_json::{Value, json};
+
+const ROUNDS: usize = 15;
+const CHANGES: usize = 200;
+const BATCH: u64 = 500;
+
+fn main() -> Result<()> {
+    let arguments = Arguments::parse();
+    let limits = Limits { instances: 1, memory_bytes: 4 << 30, ..Limits::default() };
+    let runtime = Runtime::new(&std::fs::read(component_file())?, limits)?;
+    let small = json!({"from": {"prefix": "k000000"}, "steps": [{"map": "/key"}]});
+    let views = [
+        ("none", Value::Null),
+        ("filter", json!([{"filter": {"/value": {"gte": 50}}}, {"map": "/key"}])),
+        ("sum", json!([{"sum": "/value"}])),
+        ("max", json!([{"max": "/value"}])),
+        ("top", json!([{"top": 10, "by": "/value"}])),
+        ("group", json!([{"count": true, "group_by": "/value"}])),
+        ("union", json!([{"union": small}])),
+    ];
+    let mut measured = Vec::new();
+    for keys in [1_000, 100_000, 1_000_000].into_iter().take(if arguments.quick { 2 } else { 3 }) {
+        let mut instance = with_keys(&runtime, keys)?;
+        for (view, steps) in views.iter().filter(|(view, _)| arguments.takes(&format!("views/{view}/{keys}"))) {
+            let began = Instant::now();
+            if !steps.is_null() {
+                ask(&mut instance, "PUT", "/v1/views/it", &json!({"from": {"prefix": "k"}, "steps": steps}))?;
+            }
+            while views_status(&mut instance)?["filling"] != 0 {
+                instance.tick()?;
+            }
+            let (fill_ms, change_us) = (began.elapsed().as_secs_f64() * 1e3, change_us(&mut instance, keys)?);
+            let status = views_status(&mut instance)?;
+            ensure!(
+                status["filling"] == 0 && steps.is_null() == (status["bytes"] == 0),
+                "the view did not keep up: {status}"
+            );
+            if !arguments.json {
+                println!(
+                    "views/{view}/{keys}: a change {change_us:.1} µs, the fill {fill_ms:.0} ms, {} bytes",
+                    status["bytes"]
+                );
+            }
+            measured.push(json!({"view": view, "keys": keys, "change_us": change_us, "fill_ms": fill_ms, "bytes": status["bytes"]}));
+            ask(&mut instance, "DELETE", "/v1/views/it", &Value::Null)?;
+        }
+    }
+    if arguments.json {
+        println!("{}", Value::from(measured));
+    }
+    Ok(())
+}
+
+fn with_keys(runtime: &Runtime, keys: u64) -> Result<Instance> {
+    let mut instance = runtime.instantiate(SystemWorld)?;
+    instance.start(&Config { bootstrap_ms: 0, store_bytes: 1 << 30, ..usual_config("views") })?;
+    instance.wake(SystemWorld.now_ms() + 3_000_000)?;
+    for first in (0..keys).step_by(BATCH as usize) {
+        let counter = |key| json!({"type": "gcounter", "key": format!("k{key:07}"), "increment": 1 + key % 100});
+        ask(&mut instance, "POST", "/v1/batch", &(first..first + BATCH).map(counter).collect())?;
+    }
+    Ok(instance)
+}
+
+/// The median over rounds, for an increment of a random key. The view follows it within the same call.
+fn change_us(instance: &mut Instance, keys: u64) -> Result<f64> {
+    let (mut chance, increment, mut rounds) = (Chance::new(1), json!({"increment": 1}), Vec::new());
+    for _ in 0..ROUNDS {
+        let began = Instant::now();
+        for _ in 0..CHANGES {
+            ask(instance, "POST", &format!("/v1/data/gcounter/k{:07}", chance.below(keys)), &increment)?;
+        }
+        rounds.push(began.elapsed().as_secs_f64() * 1e6 / CHANGES as f64);
+    }
+    rounds.sort_by(f64::total_cmp);
+    Ok(rounds[ROUNDS / 2])
+}
+
+fn views_status(instance: &mut Instance) -> Result<Value> {
+    Ok(serde_json::from_slice::<Value>(&ask(instance, "GET", "/v1/status", &Value::Null)?)?["views"].take())
+}
+
+fn ask(instance: &mut Instance, method: &str, path: &str, body: &Value) -> Result<Vec<u8>> {
+    let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
+    let answer = instance.invoke(&Request {
+        method: method.into(),
+        path: path.into(),
+        query: String::new(),
+        headers: Vec::new(),
+        body,
+    })?;
+    ensure!(answer.status < 300, "{method} {path}: {}", String::from_utf8_lossy(&answer.body));
+    let mut frames: Vec<Frame> = answer.effects.frames;
+    while let Some(frame) = frames.pop() {
+        frames.extend(instance.settle(&[Receipt { id: frame.id, verdict: Verdict::Confirmed }])?.frames);
+    }
+    Ok(answer.body)
+}
