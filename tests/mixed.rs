@@ -25,6 +25,11 @@ fn twelve_replicas_of_three_hosts_come_to_agree_on_what_the_oracle_knows() -> Re
 
     // Otherwise all this would prove little.
     ensure!(report.ended("confirmed") >= 200, "{:?}", report.writes_by_host);
+    let bought: u64 = report.purchases.values().filter_map(|ended| ended.get("confirmed")).sum();
+    ensure!(bought > 0, "{:?}", report.purchases);
+    for what in ["triggers that wrote", "triggers that called", "calls that the server failed", "views compared"] {
+        ensure!(report.programs.of(what) > 0, "no {what}: {:?}", report.programs);
+    }
     for (whom, kinds) in [("replicas", 4), ("broker", 1)] {
         let told = report.faults.get(whom).map_or(0, BTreeMap::len);
         ensure!(told >= kinds, "{told} kinds of faults befell the {whom}: {:?}", report.faults);

@@ -4,7 +4,8 @@
 //! `settings.rs` says how large and how long; `fleet.rs` holds the replicas of the three hosts; `client.rs` draws operations and
 //! makes requests. `faults.rs` lists the kinds of faults, each a file in `faults/`, and draws them; `archive.rs` is a second
 //! cluster, which only folders bring back. The oracle is `lane.rs` (what one client writes one after the other), `crowd.rs`
-//! (what all write at once), `stock.rs` (what is always there) and `write.rs` (how a write ended). `checkpoint.rs` waits until all agree, compares, and
+//! (what all write at once), `stock.rs` (what is always there), `shop.rs` (bounded counters), `triggers.rs` with `callee.rs`,
+//! `views.rs` and `write.rs` (how a write ended). `checkpoint.rs` waits until all agree, compares, and
 //! begins anew with other keys; `sample.rs` measures what must not grow; `diary.rs` keeps what happened in its order, and
 //! `report.rs` tells it; `run.rs` puts it together.
 //!
@@ -19,10 +20,12 @@
 //! *At checkpoints*, when nothing is asked any more, all that was killed is replaced and all that was frozen is thawed: all
 //! agree; what a client wrote one after the other, each write with `dayfly-after` of all before it, reads as a sequential
 //! program computes it; of what all wrote at once each confirmed write is there whole, each refused one is not, and one in
-//! doubt is there whole or not at all, which decides what counters, sets and registers must hold. Then all keys are
-//! deleted, and nothing may be left of them, then or later.
+//! doubt is there whole or not at all, which decides what counters, sets and registers must hold. No bounded counter is
+//! oversold, and what is not locked can be sold; each trigger that is due has written once or called; views equal what the
+//! keys say. Then all keys, views and triggers are deleted, and nothing may be left of them, then or later.
 
 pub mod archive;
+pub mod callee;
 pub mod checkpoint;
 pub mod client;
 pub mod crowd;
@@ -36,6 +39,9 @@ pub mod report;
 pub mod run;
 pub mod sample;
 pub mod settings;
+pub mod shop;
 pub mod stock;
+pub mod triggers;
+pub mod views;
 pub mod watcher;
 pub mod write;

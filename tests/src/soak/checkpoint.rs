@@ -11,15 +11,15 @@ use dayfly_core::http::Request;
 use serde_json::{Value, json};
 
 use super::client::Session;
-use super::crowd;
 use super::finding::{Finding, Key, Kind, Reading};
 use super::fleet::{Fleet, Target};
 use super::lane::Lane;
-use super::stock;
+use super::report::Counts;
 use super::write::Host;
+use super::{crowd, shop, stock, triggers, views};
 use crate::chance::Chance;
 use crate::plain::list_keys;
-use crate::simulation::client::read_request;
+use crate::simulation::client::{get_request, read_request};
 use crate::status::Status;
 
 /// How long all may take to agree on a busy machine.
@@ -34,6 +34,8 @@ const LANES_OF_FUNCTIONS: usize = 8;
 const WAKE_SECONDS: u64 = 3;
 /// How many keys are deleted at once.
 const DELETED_AT_ONCE: usize = 50;
+/// The kinds of definitions, in the order of their deletion.
+const DEFINED: [&str; 2] = ["trigger", "view"];
 
 /// What all have agreed on.
 #[derive(Clone, Debug)]
@@ -98,7 +100,7 @@ fn last_line(fleet: &Fleet, slot: usize) -> Result<Value> {
 }
 
 /// Asks again until a replica that has the whole database answers.
-fn ask(fleet: &Fleet, target: &Target, request: &Request) -> Result<Answer> {
+pub(super) fn ask(fleet: &Fleet, target: &Target, request: &Request) -> Result<Answer> {
     let until = Instant::now() + REQUEST_PATIENCE;
     loop {
         let answer = fleet.ask(target, request);
@@ -126,6 +128,14 @@ fn listed(fleet: &Fleet, target: &Target) -> Result<BTreeSet<Key>> {
     keys.into_iter().map(key).collect()
 }
 
+/// All definitions of a kind, `view` or `trigger`, by their names.
+pub(super) fn definitions(fleet: &Fleet, target: &Target, kind: &str) -> Result<BTreeMap<String, Value>> {
+    let request = Request { query: "limit=1000".into(), ..get_request(&format!("/v1/{kind}s")) };
+    let told = ask(fleet, target, &request)?.json()?;
+    let listed = told[format!("{kind}s")].as_array().with_context(|| format!("no {kind}s: {told}"))?;
+    Ok(listed.iter().map(|it| (it[kind].as_str().unwrap_or_default().to_owned(), it.clone())).collect())
+}
+
 fn read(fleet: &Fleet, target: &Target, keys: impl IntoIterator<Item = Key>) -> Result<Reading> {
     let mut reading = Reading::new();
     for key in keys {
@@ -136,6 +146,15 @@ fn read(fleet: &Fleet, target: &Target, keys: impl IntoIterator<Item = Key>) -> 
         }
     }
     Ok(reading)
+}
+
+/// The last writes of a round: sells off the bounded counters, and waits for the triggers. All must agree before.
+///
+/// # Errors
+/// A replica does not answer.
+pub fn conclude(fleet: &Fleet, chance: &mut Chance, counts: &mut Counts) -> Result<()> {
+    fleet.shop.sell_off(fleet, chance, counts)?;
+    triggers::await_done(fleet, &fleet.pick(Host::Native, chance).context("there is no node to ask")?)
 }
 
 /// What was compared.
@@ -155,6 +174,7 @@ pub fn compare(
     fleet: &Fleet,
     sessions: &[&Session],
     chance: &mut Chance,
+    counts: &mut Counts,
     second: u64,
 ) -> Result<(Compared, Vec<Finding>)> {
     let mut compared = Compared::default();
@@ -169,6 +189,9 @@ pub fn compare(
         }
         let mut names: BTreeSet<String> = lanes.iter().map(|lane| lane.name().to_owned()).collect();
         names.extend(ledgers.iter().flat_map(|ledger| [ledger.marks_name(), ledger.common_name()]));
+        if host == Host::Native {
+            names.extend(of_programs(fleet.generation()));
+        }
         let listed = listed(fleet, &target)?;
         let at = format!("{:?}", target.place());
         let of_keys = strangers(&listed, sessions, fleet.generation()).into_iter();
@@ -179,10 +202,35 @@ pub fn compare(
         let found = lanes.iter().flat_map(|lane| lane.check(&reading, &lives));
         let found = found.chain(crowd::check(&ledgers, &reading, &lives));
         findings.extend(found.map(|finding| finding.found(&at, second)));
+        if host == Host::Native {
+            findings.extend(compare_programs(fleet, &target, &reading, counts, second)?);
+        }
         compared.keys += reading.len();
         compared.lanes += lanes.len();
     }
     Ok((compared, merged(findings)))
+}
+
+/// The names of the keys that purchases and triggers write.
+fn of_programs(generation: u64) -> impl Iterator<Item = String> {
+    shop::keys(generation).chain(triggers::keys(generation)).map(|(name, _)| name)
+}
+
+/// Compares bounded counters, triggers and views with a reading of all keys that were written.
+fn compare_programs(
+    fleet: &Fleet,
+    target: &Target,
+    reading: &Reading,
+    counts: &mut Counts,
+    second: u64,
+) -> Result<Vec<Finding>> {
+    let (generation, listing) = (fleet.generation(), definitions(fleet, target, "trigger")?);
+    let log = fleet.callee.log().clone();
+    triggers::count(generation, reading, &log, counts);
+    let mut findings = fleet.shop.check(generation, reading, &|place| fleet.lives(place));
+    findings.extend(triggers::check(generation, reading, &listing, &log));
+    let findings = findings.into_iter().map(|finding| finding.found("", second));
+    Ok(findings.chain(views::check(fleet, reading, counts, second)?).collect())
 }
 
 /// What was found alike at several hosts, once.
@@ -209,6 +257,7 @@ fn strangers(listed: &BTreeSet<Key>, sessions: &[&Session], generation: u64) -> 
             lanes.chain([session.ledger.marks_name(), session.ledger.common_name()])
         })
         .chain(stock::keys(generation).map(|(name, _)| name))
+        .chain(of_programs(generation))
         .collect();
     let strangers = listed.iter().filter(|(name, _)| !known.contains(name));
     let told = || "it is there, and nobody has written it since all was deleted".to_owned();
@@ -220,12 +269,18 @@ fn lost_stock(listed: &BTreeSet<Key>, generation: u64) -> impl Iterator<Item = F
     lost.map(|key| Finding::of_key(Kind::Lost, &key, "it was there from the beginning".to_owned()))
 }
 
-/// Deletes all keys, waits until all know that, and demands that nothing is left anywhere.
+/// Deletes all triggers, views and keys, waits until all know that, and demands that nothing is left anywhere.
 ///
 /// # Errors
 /// A replica does not answer, or they do not agree.
-pub fn clear(fleet: &Fleet, chance: &mut Chance, second: u64) -> Result<Vec<Finding>> {
+pub fn clear(fleet: &Fleet, chance: &mut Chance, counts: &Counts, second: u64) -> Result<Vec<Finding>> {
     let target = fleet.pick(Host::Native, chance).context("there is no node to ask")?;
+    for kind in DEFINED {
+        for name in definitions(fleet, &target, kind)?.keys() {
+            let request = Request { method: "DELETE".into(), ..get_request(&format!("/v1/{kind}s/{name}")) };
+            stock::success(ask(fleet, &target, &request)?).with_context(|| format!("deleting the {kind} {name}"))?;
+        }
+    }
     let keys: Vec<Key> = listed(fleet, &target)?.into_iter().collect();
     for keys in keys.chunks(DELETED_AT_ONCE) {
         delete(fleet, &target, keys)?;
@@ -237,13 +292,19 @@ pub fn clear(fleet: &Fleet, chance: &mut Chance, second: u64) -> Result<Vec<Find
         let left = listed(fleet, &target)?;
         let at = format!("{:?}", target.place());
         let told = || "it is there after it was deleted".to_owned();
-        let left = left.iter().map(|key| Finding::of_key(Kind::Resurrected, key, told()));
-        findings.extend(left.map(|finding| finding.found(&at, second)));
+        let mut left: Vec<_> = left.iter().map(|key| Finding::of_key(Kind::Resurrected, key, told())).collect();
+        for kind in DEFINED {
+            let names = definitions(fleet, &target, kind)?.into_keys();
+            left.extend(names.map(|name| Finding::of(Kind::Resurrected, format!("{kind} {name}"), told())));
+        }
+        findings.extend(left.into_iter().map(|finding| finding.found(&at, second)));
     }
+    // The idempotency key of a trigger's write stays for a day; one more if a second replica wrote, and was corrected.
+    let kept = 2 * counts.of(triggers::WRITTEN);
     let (natives, _) = fleet.sizes();
     for slot in 0..natives {
         let status = fleet.native(slot).node.as_ref().context("a node that is not there")?.status()?;
-        if status.entries > status.folding.entries {
+        if status.entries > status.folding.entries + kept {
             let told = format!("{} entries are live though no key is there", status.entries - status.folding.entries);
             let at = String::new();
             findings.push(Finding { kind: Kind::Resurrected, about: status.name, told, at, second });

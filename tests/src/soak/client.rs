@@ -1,4 +1,4 @@
-//! A client: it writes lanes and into the crowd, reads its own writes elsewhere, and remembers how everything ended.
+//! A client: it writes lanes and into the crowd, buys, reads its own writes elsewhere, and remembers how everything ended.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::crowd::{self, Ledger};
 use super::finding::{Finding, Key, Kind};
-use super::fleet::{Fleet, Target};
+use super::fleet::{Fleet, PATIENCE, Target};
 use super::lane::Lane;
 use super::stock;
 use super::write::{Host, Made, Outcome};
@@ -39,6 +39,8 @@ const LATE: Duration = Duration::from_secs(10);
 const LATE_PAUSE: Duration = Duration::from_millis(200);
 /// How long a client in a hurry waits for an answer, in milliseconds: so long and less.
 const HURRY_MS: u64 = 12;
+/// How many purchases from one counter are made at the same moment, so that they compete for its last rights.
+const BUYERS: usize = 3;
 
 /// Keys have other names after each checkpoint.
 pub const FIRST_GENERATION: u64 = 1;
@@ -65,6 +67,8 @@ pub struct Session {
     pub writes: Tally,
     /// The same writes by the host that was asked.
     pub by_host: Tally,
+    /// Those of them that were purchases, by the host that was asked.
+    pub purchases: Tally,
     /// Reads by what they were to show.
     pub reads: Tally,
     /// What was not as it must be.
@@ -83,6 +87,7 @@ impl Session {
             ledger: Ledger::new(FIRST_GENERATION, number),
             writes: Tally::new(),
             by_host: Tally::new(),
+            purchases: Tally::new(),
             reads: Tally::new(),
             findings: Vec::new(),
         }
@@ -104,20 +109,51 @@ impl Session {
     /// Makes one request; whether it was served.
     pub fn act(&mut self, fleet: &Fleet) -> bool {
         let draw = self.chance.below(100);
-        let host = match self.chance.below(100) {
-            0..45 => Host::Native,
-            45..60 => Host::Lambda,
-            _ => Host::Spin,
-        };
-        let Some(target) = fleet.pick(host, &mut self.chance) else { return false };
+        let Some(target) = self.target(fleet) else { return false };
         match draw {
-            0..48 => self.write_lane(fleet, &target),
+            0..3 => self.buy(fleet, target),
+            3..48 => self.write_lane(fleet, &target),
             48..78 => self.write_crowd(fleet, &target),
             78..86 => self.read_own_lane(fleet, &target),
             86..92 => self.read_own_mark(fleet, &target),
             92..95 => self.read_pair(fleet, &target),
             _ => self.read_stock(fleet, &target),
         }
+    }
+
+    fn target(&mut self, fleet: &Fleet) -> Option<Target> {
+        let host = match self.chance.below(100) {
+            0..45 => Host::Native,
+            45..60 => Host::Lambda,
+            _ => Host::Spin,
+        };
+        fleet.pick(host, &mut self.chance)
+    }
+
+    /// Buys from one counter here and at other replicas at once.
+    fn buy(&mut self, fleet: &Fleet, first: Target) -> bool {
+        let counter = fleet.shop.draw(&mut self.chance);
+        let targets: Vec<Target> = (1..BUYERS).filter_map(|_| self.target(fleet)).chain([first]).collect();
+        let (at_ms, patience) = (fleet.diary.now_ms(), self.patience(fleet));
+        thread::scope(|scope| {
+            let begin = |target| {
+                let order = fleet.shop.order(counter, if self.chance.below(4) == 0 { 2 } else { 1 });
+                let request = order.request(self.generation);
+                (target, order, scope.spawn(move || (fleet.ask_within(patience, target, &request), request)))
+            };
+            let mut was_served = false;
+            for (target, order, buyer) in targets.iter().map(begin).collect::<Vec<_>>() {
+                let (answer, request) = buyer.join().expect("asking does not panic");
+                let code = answer.as_ref().ok().and_then(|answer| answer.code().ok());
+                let refusal = ["insufficient", "no_rights"].into_iter().find(|it| code.as_deref() == Some(it));
+                let made = self.ended(target, &request, "purchase", at_ms, answer);
+                count(&mut self.purchases, target.host().name(), refusal.unwrap_or(made.outcome.name()));
+                let was_insufficient = refusal == Some("insufficient");
+                was_served |= was_insufficient || matches!(made.outcome, Outcome::Confirmed { .. });
+                fleet.shop.ended(order, made, was_insufficient);
+            }
+            was_served
+        })
     }
 
     fn write_lane(&mut self, fleet: &Fleet, target: &Target) -> bool {
@@ -156,19 +192,36 @@ impl Session {
     fn write_crowd(&mut self, fleet: &Fleet, target: &Target) -> bool {
         let draft = self.ledger.draw(&mut self.chance);
         let request = self.ledger.request(&draft);
+        fleet.callee.log().ceiling += draft.count();
         let made = self.write(fleet, target, &request, "batch among others");
+        if matches!(made.outcome, Outcome::Refused | Outcome::Crowded) {
+            fleet.callee.log().ceiling -= draft.count();
+        }
         let was_served = matches!(made.outcome, Outcome::Confirmed { .. });
         self.ledger.ended(draft, made);
         was_served
     }
 
     fn write(&mut self, fleet: &Fleet, target: &Target, request: &Request, kind: &'static str) -> Made {
-        let at_ms = self.begun.elapsed().as_millis() as u64;
-        let answer = if fleet.are_clients_in_a_hurry.load(Ordering::Relaxed) {
-            fleet.ask_within(Duration::from_millis(1 + self.chance.below(HURRY_MS)), target, request)
-        } else {
-            fleet.ask(target, request)
-        };
+        let at_ms = fleet.diary.now_ms();
+        let answer = fleet.ask_within(self.patience(fleet), target, request);
+        self.ended(target, request, kind, at_ms, answer)
+    }
+
+    /// How long it waits for the answer to a write.
+    fn patience(&mut self, fleet: &Fleet) -> Duration {
+        let is_in_a_hurry = fleet.are_clients_in_a_hurry.load(Ordering::Relaxed);
+        if is_in_a_hurry { Duration::from_millis(1 + self.chance.below(HURRY_MS)) } else { PATIENCE }
+    }
+
+    fn ended(
+        &mut self,
+        target: &Target,
+        request: &Request,
+        kind: &'static str,
+        at_ms: u64,
+        answer: Result<Answer>,
+    ) -> Made {
         let replica = answer.as_ref().ok().and_then(|answer| answer.header("dayfly-replica")).map(str::to_owned);
         let outcome = self.outcome(target, request, answer);
         count(&mut self.writes, kind, outcome.name());
@@ -187,7 +240,7 @@ impl Session {
             (200 | 204, _) => Outcome::Confirmed { token: answer.header("dayfly-context").map(str::to_owned) },
             (400, "bad_context") => Outcome::Crowded,
             (503, "unconfirmed") => Outcome::Unconfirmed(target.place()),
-            (503, "not_yet" | "busy") => Outcome::Refused,
+            (409, "insufficient") | (503, "not_yet" | "busy" | "no_rights") => Outcome::Refused,
             (503, "no_replica") if answer.header("retry-after").is_some() => Outcome::Refused,
             (500..=506, _) => Outcome::Unanswered,
             (status, _) => {
@@ -200,7 +253,7 @@ impl Session {
     }
 
     fn found(&mut self, kind: Kind, about: String, told: String, target: &Target) {
-        let finding = Finding { kind, about, told, at: String::new(), second: 0 };
+        let finding = Finding::of(kind, about, told);
         self.findings.push(finding.found(&format!("{:?}", target.place()), self.begun.elapsed().as_secs()));
     }
 

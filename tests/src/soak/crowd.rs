@@ -51,6 +51,13 @@ pub struct Draft {
     after: Option<String>,
 }
 
+impl Draft {
+    /// What it increments the `gcounter` by.
+    pub fn count(&self) -> u64 {
+        self.parts.count
+    }
+}
+
 /// A write that was made.
 #[derive(Clone, Debug)]
 struct Share {

@@ -37,9 +37,14 @@ impl Diary {
         Self { begun, pages: Mutex::default() }
     }
 
+    /// Milliseconds since the run began.
+    pub fn now_ms(&self) -> u64 {
+        self.begun.elapsed().as_millis() as u64
+    }
+
     /// Writes down what happened now.
     pub fn tell(&self, told: impl Into<String>) {
-        let event = Event { at_ms: self.begun.elapsed().as_millis() as u64, told: told.into() };
+        let event = Event { at_ms: self.now_ms(), told: told.into() };
         self.lock().0.push(event);
     }
 

@@ -27,6 +27,10 @@ pub enum Kind {
     Resurrected,
     /// What nobody wrote, or what was refused, is there.
     Surplus,
+    /// More was sold of a bounded counter than it held.
+    Oversold,
+    /// Rights of a bounded counter that are not locked cannot be sold.
+    Unsold,
     /// A value is none of those that it may be.
     Wrong,
     /// A read with `dayfly-after` did not show what it must.
@@ -57,9 +61,14 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// One about a key, found where and when the caller adds.
+    /// One that is found where and when the caller adds.
+    pub fn of(kind: Kind, about: String, told: String) -> Self {
+        Self { kind, about, told, at: String::new(), second: 0 }
+    }
+
+    /// The same about a key.
     pub fn of_key(kind: Kind, (name, data_type): &Key, told: String) -> Self {
-        Self { kind, about: format!("{} {name}", data_type.name()), told, at: String::new(), second: 0 }
+        Self::of(kind, format!("{} {name}", data_type.name()), told)
     }
 
     /// The same, with the place and the time.

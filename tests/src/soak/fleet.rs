@@ -17,13 +17,16 @@ use dayfly_core::http::Request;
 use serde_json::Value;
 
 use super::archive::Archive;
+use super::callee::Callee;
 use super::client::FIRST_GENERATION;
 use super::diary::Diary;
 use super::finding::Kind;
 use super::outages::Outages;
 use super::settings::Settings;
+use super::shop::Shop;
 use super::stock::{self, Denial};
 use super::write::Host;
+use super::{triggers, views};
 use crate::application::{self, Application, StateFolder, broker_address};
 use crate::chance::Chance;
 use crate::client::Client;
@@ -33,7 +36,7 @@ use crate::process::program_file;
 use crate::stepped::from_core;
 
 /// How long a client waits for an answer of a node or an application.
-const PATIENCE: Duration = Duration::from_secs(4);
+pub const PATIENCE: Duration = Duration::from_secs(4);
 /// What a replica stores at most, in MiB, and what the log holds: eight times as much.
 const STORE_MIB: &str = "16";
 const LOG_MIB: &str = "128";
@@ -156,6 +159,10 @@ pub struct Fleet {
     pub outages: Outages,
     /// Another cluster, which runs once something is to befall it.
     pub archive: Mutex<Archive>,
+    /// What was bought from bounded counters.
+    pub shop: Shop,
+    /// The only server that triggers may call.
+    pub callee: Callee,
     /// What happens.
     pub diary: Diary,
 }
@@ -170,12 +177,15 @@ impl Fleet {
         let cluster = fresh_cluster("soak");
         let retention = Settings::RETENTION_S.to_string();
         let combine_above = settings.combine_above.to_string();
+        let callee = Callee::listen()?;
+        let trigger_hosts = callee.address();
         let variables = [
             ("DAYFLY_COMBINE_ABOVE", combine_above.as_str()),
             ("DAYFLY_RETENTION", &retention),
             ("DAYFLY_STORE_MIB", STORE_MIB),
             ("DAYFLY_LOG_MIB", LOG_MIB),
             ("DAYFLY_LINGER", LINGER),
+            ("DAYFLY_TRIGGER_HOSTS", &trigger_hosts),
         ];
         let functions = Platform::start(platform::Settings {
             variables: variables.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec(),
@@ -196,6 +206,8 @@ impl Fleet {
             ended_well: Mutex::default(),
             outages: Outages::default(),
             archive: Mutex::default(),
+            shop: Shop::default(),
+            callee,
             diary,
         };
         for slot in 0..settings.natives {
@@ -255,14 +267,14 @@ impl Fleet {
         let name = format!("n{slot}-{life}");
         let retention = Settings::RETENTION_S.to_string();
         let usual = ["--retention", &retention, "--store-mib", STORE_MIB, "--log-mib", LOG_MIB];
-        let combining = ["--combine-above", &self.combine_above];
-        let arguments = [&usual[..], &combining, arguments].concat();
+        let of_run = ["--combine-above", &self.combine_above, "--trigger-hosts", &self.callee.address()];
+        let arguments = [&usual[..], &of_run, arguments].concat();
         let node = Node::start_apart(command, &self.cluster, &name, &arguments)?;
         let generation = self.generation();
         if life == 0 {
             // It is the founder once it has found nobody.
             node.await_ready()?;
-            stock::lay(node.url(), generation)?;
+            self.lay(node.url(), generation)?;
         }
         let denied = stock::ask_newcomer(node.url(), stock::keys(generation));
         *self.native(slot) = NativeSlot { node: Some(node), ..NativeSlot::default() };
@@ -287,7 +299,14 @@ impl Fleet {
     pub fn begin(&self, generation: u64) -> Result<()> {
         self.generation.store(generation, Ordering::Relaxed);
         let first = self.native(0);
-        stock::lay(first.node.as_ref().context("the first native replica is never ended")?.url(), generation)
+        self.lay(first.node.as_ref().context("the first native replica is never ended")?.url(), generation)
+    }
+
+    fn lay(&self, url: &str, generation: u64) -> Result<()> {
+        stock::lay(url, generation)?;
+        self.shop.open(url, generation)?;
+        views::define(url, generation)?;
+        triggers::define(url, generation, &self.callee)
     }
 
     /// Takes note that a native replica has ended and said that nothing was left behind.
@@ -311,6 +330,7 @@ impl Fleet {
             ("retention", &retention),
             ("store_mib", STORE_MIB),
             ("log_mib", LOG_MIB),
+            ("trigger_hosts", &self.callee.address()),
         ];
         let mut place = self.spin(slot);
         // Few requests at a time and in all, so that several instances answer, and come and go.

@@ -12,6 +12,22 @@ use super::sample::{Growth, Sample};
 /// Numbers by name and name.
 pub type Table = BTreeMap<String, BTreeMap<String, u64>>;
 
+/// Numbers by what they count.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Counts(BTreeMap<&'static str, u64>);
+
+impl Counts {
+    /// Counts so many more.
+    pub fn add(&mut self, what: &'static str, more: u64) {
+        *self.0.entry(what).or_default() += more;
+    }
+
+    /// How many there were.
+    pub fn of(&self, what: &str) -> u64 {
+        self.0.get(what).copied().unwrap_or(0)
+    }
+}
+
 /// How many findings are told to people; JSON has all.
 const FINDINGS_SHOWN: usize = 40;
 
@@ -36,6 +52,10 @@ pub struct Report {
     pub writes: Table,
     /// The same by the host that was asked.
     pub writes_by_host: Table,
+    /// Those of them that were purchases from bounded counters, by host.
+    pub purchases: Table,
+    /// What the checkpoints saw of bounded counters, triggers and views.
+    pub programs: Counts,
     /// Reads by what they were to show.
     pub reads: Table,
     /// Faults by host.
@@ -98,6 +118,9 @@ impl fmt::Display for Report {
         writeln!(f, "{} s of {} s{early}, seed {}; {}", self.seconds, self.wanted_seconds, self.seed, self.guarantee)?;
         table(f, "writes by type", &self.writes)?;
         table(f, "writes by host", &self.writes_by_host)?;
+        table(f, "purchases by host", &self.purchases)?;
+        writeln!(f, "\nbounded counters, triggers and views")?;
+        self.programs.0.iter().try_for_each(|(what, number)| writeln!(f, "  {what:<40} {number:>9}"))?;
         table(f, "reads", &self.reads)?;
         table(f, "faults", &self.faults)?;
         let lives: Vec<String> = self.lives.iter().map(|(host, lives)| format!("{host} {lives}")).collect();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use super::checkpoint::{clear, compare, components, settle};
+use super::checkpoint::{clear, compare, components, conclude, settle};
 use super::client::{FIRST_GENERATION, Session, Tally};
 use super::diary::Diary;
 use super::faults::{Faults, Whom};
@@ -185,10 +185,12 @@ impl Run<'_> {
         chance: &mut Chance,
         is_last: bool,
     ) -> Result<()> {
+        settle(self.fleet)?;
+        conclude(self.fleet, chance, &mut report.programs)?;
         let agreed = settle(self.fleet)?;
         let second = self.begun.elapsed().as_secs();
         let sessions: Vec<&Session> = sessions.iter().map(|session| &**session).collect();
-        let (compared, findings) = compare(self.fleet, &sessions, chance, second)?;
+        let (compared, findings) = compare(self.fleet, &sessions, chance, &mut report.programs, second)?;
         report.findings.extend(findings);
         report.keys += compared.keys as u64;
         report.lanes += compared.lanes as u64;
@@ -200,7 +202,7 @@ impl Run<'_> {
         for behind in self.watchers.iter().filter_map(|watcher| watcher.await_last(self.fleet).err()) {
             self.fleet.diary.found(Kind::Wrong, "who follows a counter", format!("{behind:#}"));
         }
-        report.findings.extend(clear(self.fleet, chance, second)?);
+        report.findings.extend(clear(self.fleet, chance, &report.programs, second)?);
         Ok(())
     }
 
@@ -231,6 +233,7 @@ impl Run<'_> {
             let session = lock(session);
             add(&mut report.writes, &session.writes);
             add(&mut report.writes_by_host, &session.by_host);
+            add(&mut report.purchases, &session.purchases);
             add(&mut report.reads, &session.reads);
             report.findings.extend(session.findings.iter().cloned());
         }

@@ -39,11 +39,27 @@ pub fn lay(url: &str, generation: u64) -> Result<()> {
 /// Applies a batch.
 ///
 /// # Errors
-/// It is not answered with 200.
+/// It is not answered with success.
 pub fn write(url: &str, batch: &Value) -> Result<()> {
+    send(url, "POST", "/v1/batch", batch)
+}
+
+/// Makes a request with this body.
+///
+/// # Errors
+/// It is not answered with success.
+pub fn send(url: &str, method: &str, path: &str, body: &Value) -> Result<()> {
     let headers = [("content-type".to_owned(), b"application/json".to_vec())];
-    let answer = Client::new(url)?.send("POST", "/v1/batch", &headers, batch.to_string().as_bytes())?;
-    ensure!(answer.status == 200, "{url}: {} {}", answer.status, String::from_utf8_lossy(&answer.body));
+    let answer = Client::new(url)?.send(method, path, &headers, body.to_string().as_bytes())?;
+    success(answer).with_context(|| format!("{method} {url}{path}"))
+}
+
+/// Demands success.
+///
+/// # Errors
+/// The answer's status and body.
+pub fn success(answer: Answer) -> Result<()> {
+    ensure!(matches!(answer.status, 200 | 204), "{} {}", answer.status, String::from_utf8_lossy(&answer.body));
     Ok(())
 }
 

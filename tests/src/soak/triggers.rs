@@ -1,0 +1,210 @@
+//! Triggers that wait for the counter that all clients increment. At each of a series of bounds one increments a counter of
+//! its own, and one calls the soak's server.
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use dayfly_core::cell::DataType;
+use serde_json::{Value, json};
+
+use super::callee::{Call, Callee, Log};
+use super::checkpoint::{ask, definitions};
+use super::finding::{Finding, Key, Kind, Reading};
+use super::fleet::{Fleet, Target};
+use super::report::Counts;
+use super::{crowd, stock, views};
+use crate::simulation::client::read_request;
+
+/// How many bounds there are. A round on a busy machine does not reach the last.
+const STEPS: u64 = 18;
+/// How long triggers may take once all is healed. Each attempt that died with its replica doubles the pause.
+const PATIENCE: Duration = Duration::from_secs(150);
+const POLL: Duration = Duration::from_millis(200);
+
+/// The triggers as `GET /v1/triggers` lists them, by name.
+pub type Listing = BTreeMap<String, Value>;
+
+/// The first are low, so that a short run reaches some.
+fn bound(step: u64) -> u64 {
+    40 * (step + 1) * (step + 1)
+}
+
+/// The name of the trigger that writes, and of the counter that it increments.
+fn writer(generation: u64, step: u64) -> String {
+    format!("g{generation}.write.{step}")
+}
+
+fn caller(generation: u64, step: u64) -> String {
+    format!("g{generation}.call.{step}")
+}
+
+/// All keys that a generation's triggers may write.
+pub fn keys(generation: u64) -> impl Iterator<Item = Key> {
+    (0..STEPS).map(move |step| (writer(generation, step), DataType::GCounter))
+}
+
+/// Defines those of a generation at the replica with this URL. Every other pair waits for the counter through a view.
+///
+/// # Errors
+/// It does not take them.
+pub fn define(url: &str, generation: u64, callee: &Callee) -> Result<()> {
+    *callee.log() = Log::default();
+    for step in 0..STEPS {
+        let when = match step % 2 {
+            0 => json!({"type": "gcounter", "key": crowd::common_name(generation), "until": bound(step)}),
+            _ => json!({"view": views::total_name(generation), "until": bound(step)}),
+        };
+        let name = writer(generation, step);
+        let write = json!({"when": when, "write": [{"type": "gcounter", "key": name, "increment": 1}]});
+        stock::send(url, "PUT", &format!("/v1/triggers/{name}"), &write)?;
+        let call = json!({"when": when, "call": {"url": callee.url((step + 1) % 3)}});
+        stock::send(url, "PUT", &format!("/v1/triggers/{}", caller(generation, step)), &call)?;
+    }
+    Ok(())
+}
+
+/// Waits until all that are due are done, and no other is under way. What is late even then is left to [`check`].
+///
+/// # Errors
+/// The replica does not answer.
+pub fn await_done(fleet: &Fleet, target: &Target) -> Result<()> {
+    let until = Instant::now() + PATIENCE;
+    let counter = read_request(&crowd::common_name(fleet.generation()), DataType::GCounter);
+    let count = ask(fleet, target, &counter)?.json()?["value"].as_u64().unwrap_or(0);
+    let is_at_rest = |told: &Value| {
+        told["state"] == "done"
+            || told["state"] == "waiting" && told["definition"]["when"]["until"].as_u64() > Some(count)
+    };
+    while !definitions(fleet, target, "trigger")?.values().all(is_at_rest) && Instant::now() < until {
+        thread::sleep(POLL);
+    }
+    Ok(())
+}
+
+/// Compares the states of the triggers, their writes and their calls with the counter.
+///
+/// Between the counter's value and the ceiling a trigger may have fired or not: an increment may have died with the only
+/// replica that saw it.
+pub fn check(generation: u64, reading: &Reading, listing: &Listing, log: &Log) -> Vec<Finding> {
+    let number = |name: String| reading.get(&(name, DataType::GCounter)).and_then(Value::as_u64).unwrap_or(0);
+    let count = number(crowd::common_name(generation));
+    let mut strangers = listing.clone();
+    let mut findings = Vec::new();
+    let mut found = |name: &str, kind, told| findings.push(Finding::of(kind, format!("trigger {name}"), told));
+    for step in 0..STEPS {
+        let (bound, writer, caller) = (bound(step), writer(generation, step), caller(generation, step));
+        let calls = log.calls.get(&caller).map_or(&[][..], Vec::as_slice);
+        let [of_writer, of_caller] = [&writer, &caller].map(|name| strangers.remove(name).unwrap_or_default());
+        let (writes, is_accepted) = (number(writer.clone()), calls.iter().any(|call| call.was_accepted));
+        for (name, told, has_acted) in [(&writer, &of_writer, writes > 0), (&caller, &of_caller, is_accepted)] {
+            let is_done = told["state"] == "done";
+            if told.is_null() {
+                found(name, Kind::Lost, "its definition is not there".to_owned());
+            } else if !has_acted && (is_done || count >= bound) {
+                found(name, Kind::Lost, format!("it has not acted, and the counter is {count}: {told}"));
+            } else if !is_done && count >= bound {
+                found(name, Kind::Wrong, format!("it has acted, and is not done: {told}"));
+            }
+        }
+        if writes > 1 {
+            found(&writer, Kind::CountedTwice, format!("it has written {writes} times"));
+        }
+        if writes > 0 && log.ceiling < bound {
+            found(&writer, Kind::Surplus, format!("it has written at {} at most, before {bound}", log.ceiling));
+        }
+        if let Some(Call { ceiling, .. }) = calls.iter().find(|call| call.ceiling < bound) {
+            found(&caller, Kind::Surplus, format!("it has called at {ceiling} at most, before {bound}"));
+        }
+        let id = &of_caller["id"];
+        if let Some(call) = calls.iter().find(|call| call.id != *id || call.key.as_deref() != id.as_str()) {
+            found(&caller, Kind::Wrong, format!("its id is {id}, and there was {call:?}"));
+        }
+    }
+    for name in strangers.keys() {
+        found(name, Kind::Resurrected, "it is there, and was not defined since all was deleted".to_owned());
+    }
+    findings
+}
+
+/// Adds what the triggers of a generation have done.
+pub fn count(generation: u64, reading: &Reading, log: &Log, counts: &mut Counts) {
+    counts.add("triggers defined", 2 * STEPS);
+    counts.add(WRITTEN, keys(generation).filter(|key| reading.contains_key(key)).count() as u64);
+    for calls in log.calls.values() {
+        let accepted = calls.iter().filter(|call| call.was_accepted).count() as u64;
+        counts.add("triggers that called", accepted.min(1));
+        counts.add("calls that the server failed", calls.len() as u64 - accepted);
+        counts.add("calls repeated after a success", accepted.saturating_sub(1));
+    }
+}
+
+/// What the report calls the triggers that have written.
+pub const WRITTEN: &str = "triggers that wrote";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A round in which the counter has reached the first bound and not the second.
+    struct Round {
+        reading: Reading,
+        listing: Listing,
+        log: Log,
+    }
+
+    fn call(ceiling: u64, was_accepted: bool) -> Call {
+        Call { id: json!("id"), key: Some("id".to_owned()), ceiling, was_accepted }
+    }
+
+    fn found(change: impl FnOnce(&mut Round)) -> Vec<Kind> {
+        let told = |step| json!({"id": "id", "state": if step == 0 { "done" } else { "waiting" }});
+        let listing = (0..STEPS).flat_map(|step| [writer(1, step), caller(1, step)].map(|name| (name, told(step))));
+        let calls = BTreeMap::from([(caller(1, 0), vec![call(40, false), call(45, true), call(50, true)])]);
+        let mut round = Round { reading: Reading::new(), listing: listing.collect(), log: Log { ceiling: 50, calls } };
+        round.set(crowd::common_name(1), 40);
+        round.set(writer(1, 0), 1);
+        change(&mut round);
+        check(1, &round.reading, &round.listing, &round.log).into_iter().map(|finding| finding.kind).collect()
+    }
+
+    impl Round {
+        fn set(&mut self, name: String, value: u64) {
+            self.reading.insert((name, DataType::GCounter), json!(value));
+        }
+
+        fn calls(&mut self) -> &mut Vec<Call> {
+            self.log.calls.entry(caller(1, 0)).or_default()
+        }
+    }
+
+    #[test]
+    fn repeated_calls_and_a_bound_that_only_a_lost_increment_reached_are_well() {
+        assert_eq!(found(|_| {}), []);
+        assert_eq!(found(|round| round.set(crowd::common_name(1), 39)), []);
+    }
+
+    #[test]
+    fn a_write_that_is_double_missing_or_early_is_found() {
+        assert_eq!(found(|round| round.set(writer(1, 0), 2)), [Kind::CountedTwice]);
+        assert_eq!(found(|round| round.set(writer(1, 0), 0)), [Kind::Lost]);
+        assert_eq!(found(|round| round.set(writer(1, 1), 1)), [Kind::Surplus]);
+        assert_eq!(found(|round| round.set(crowd::common_name(1), bound(1))), [Kind::Lost; 2]);
+    }
+
+    #[test]
+    fn a_call_that_is_missing_only_failed_early_or_of_another_id_is_found() {
+        assert_eq!(found(|round| round.calls().clear()), [Kind::Lost]);
+        assert_eq!(found(|round| round.calls().truncate(1)), [Kind::Lost]);
+        assert_eq!(found(|round| round.calls()[0].ceiling = 39), [Kind::Surplus]);
+        assert_eq!(found(|round| round.calls()[2].id = json!("other")), [Kind::Wrong]);
+        assert_eq!(found(|round| round.calls()[2].key = None), [Kind::Wrong]);
+    }
+
+    #[test]
+    fn a_definition_that_is_lost_or_has_come_back_is_found() {
+        assert_eq!(found(|round| drop(round.listing.remove(&writer(1, 5)))), [Kind::Lost]);
+        assert_eq!(found(|round| drop(round.listing.insert(writer(0, 5), json!({})))), [Kind::Resurrected]);
+    }
+}
