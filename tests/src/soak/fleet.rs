@@ -331,6 +331,7 @@ impl Fleet {
             ("store_mib", STORE_MIB),
             ("log_mib", LOG_MIB),
             ("trigger_hosts", &self.callee.address()),
+            ("trigger_address", &self.callee.address()),
         ];
         let mut place = self.spin(slot);
         // Few requests at a time and in all, so that several instances answer, and come and go.
