@@ -202,7 +202,7 @@ impl Replica {
             firing: Firing::default(),
             claims: Claims::default(),
             barrier: Barrier::default(),
-            inbox_check: InboxCheck::Whole(0),
+            inbox_check: InboxCheck::new(config.bootstrap_ms == 0),
             counts: Counts::default(),
             config,
         };
@@ -249,7 +249,7 @@ impl Replica {
             // The farewell was that of the incarnation, so a new one begins.
             self.incarnation = turn.now.0.max(self.incarnation + 1);
             // It had no inbox meanwhile.
-            self.inbox_check = InboxCheck::Doubted;
+            self.inbox_check.doubt();
         }
         self.awake_until = awake_until.min(turn.now.plus_ms(LEASE_MAX_MS)).max(turn.now);
         let own = self.record();
@@ -420,11 +420,12 @@ impl Replica {
             self.asleep = Some(asleep);
         }
         self.recent_roots = RecentRoots::default();
-        (self.views, self.triggers, self.claims) =
-            (Views::new(self.config.store_bytes), Triggers::default(), Claims::default());
+        (self.views, self.triggers) = (Views::new(self.config.store_bytes), Triggers::default());
         self.members = Members::new(self.config.retention_ms, self.config.skew_ms);
         self.writer = None;
         let unsettled = self.outbox.start_anew();
+        self.claims.start_anew(&unsettled);
+        self.inbox_check.doubt();
         self.to_redo.extend(unsettled);
         // A founder is a newcomer now.
         let bootstrap_ms = self.config.bootstrap_ms.max(1000);

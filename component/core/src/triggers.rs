@@ -43,7 +43,9 @@ impl<'s> Stored<'s> {
             versions().filter(|version| version.body == latest.body).map(|version| version.id).collect();
         let runs = catalog::versions(store, Catalog::Runs, name).filter_map(|version| Run::parse(version.body));
         let run = runs.filter(|run| ids.contains(&run.id)).max();
-        Some(Self { id: run.as_ref().map_or(latest.id, |run| run.id), definition: latest.body, run, ids })
+        // The earliest is the one that a replica may have acted on without knowing the others.
+        let earliest = versions().filter(|version| version.body == latest.body).min()?;
+        Some(Self { id: run.as_ref().map_or(earliest.id, |run| run.id), definition: latest.body, run, ids })
     }
 
     /// Whether it is the trigger with this id, and is not done.

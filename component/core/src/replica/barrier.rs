@@ -1,7 +1,7 @@
 //! Reading the inbox to its end: once a probe through the own inbox is back, all that the broker had confirmed before it has been received.
 
 use super::Replica;
-use super::incoming::{Root, Sender};
+use super::incoming::Sender;
 use crate::effect::Route;
 use crate::time::{Timestamp, Turn};
 use crate::wire::frame::Body;
@@ -57,12 +57,9 @@ impl Replica {
         number
     }
 
-    /// The probe of a peer asks for the root of this replica.
     pub(super) fn take_probe(&mut self, from: Sender<'_>, number: u64, turn: &mut Turn<'_>) {
-        if self.hear(from, Root::Old, turn) {
-            if from.name() != self.name {
-                self.send(Route::One(from.name().to_owned()), Body::Beat, Some(PROBE_MS), turn);
-            }
+        if !self.is_own(from) {
+            self.take_peers_probe(from, number, turn);
         } else if take_if_awaited(&mut self.barrier.probe, number, turn.now) {
             self.barrier.passed = self.barrier.sent;
             self.inbox_check.reset_count();

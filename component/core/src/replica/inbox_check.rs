@@ -1,91 +1,194 @@
 //! Whether confirmed frames may have missed this replica. Repair finds them in the end, but a lease cannot wait for that by chance: in
-//! doubt the replica asks a peer for its root, and goes on once it has all that the peer had.
+//! doubt the replica asks peers for their roots, and goes on once it has all that they had.
+//!
+//! A question goes through the inbox of the peer, so the root in the answer covers all that was confirmed before. One peer that has
+//! missed nothing is enough. Those that are in doubt themselves may lack the same frames, so then all that answer are compared with.
+
+use std::collections::BTreeMap;
 
 use super::Replica;
-use super::barrier::Mark;
+use super::barrier::{Mark, PROBE_MS};
+use super::incoming::{Root, Sender};
 use crate::effect::Route;
 use crate::ids::digest::Digest;
 use crate::time::{Timestamp, Turn};
+use crate::wire::frame::Body;
 
 /// An inbox drops frames only when it is full, and holds at least 1 MiB. So one that has brought less than half of that has dropped none.
 const SAFE_BYTES: usize = 512 << 10;
-/// How long a peer has to answer before another is asked.
+/// How long a peer has to answer before it is asked again, and before it is taken for stalled or dead.
 const ANSWER_MS: u64 = 250;
+const SILENT_MS: u64 = 1_000;
+/// The most peers that are asked.
+const PEERS_MAX: usize = 8;
+
+/// An answer is a probe with the number of the question, in which these bits are set: that it is an answer, and that its sender has
+/// missed nothing.
+const IS_ANSWER: u64 = 1;
+const IS_WHOLE: u64 = 2;
 
 #[derive(Debug)]
-pub(super) enum InboxCheck {
-    /// Nothing was missed. So many bytes of others have come since that was last known.
-    Whole(usize),
+pub(super) struct InboxCheck {
+    state: State,
+    /// The bytes of others that have come since the inbox was last known to have no backlog.
+    received: usize,
+    /// Whether it has had the state of a peer since the doubt began, so that it may go on if nobody else answers.
+    has_compared: bool,
+}
+
+#[derive(Debug)]
+enum State {
+    /// Nothing was missed.
+    Whole,
     Doubted,
-    /// Roots count only behind this probe: those before it may be older than the loss.
+    /// Behind this probe it is known who is awake.
     Draining(Mark),
-    /// A peer was asked then.
-    Asked(Timestamp),
+    /// Nobody seems to be, and everyone was asked then: peers may have come while this replica heard nothing.
+    Searching(Timestamp),
+    Asking {
+        number: u64,
+        at: Timestamp,
+        peers: BTreeMap<String, Peer>,
+    },
+}
+
+/// A peer that was asked, and whose state is not included yet.
+#[derive(Debug)]
+struct Peer {
+    heard_at: Timestamp,
+    /// `None`: it has not answered, so its roots may be older than the frames in its inbox.
+    is_whole: Option<bool>,
 }
 
 impl InboxCheck {
+    /// A newcomer lacks what was confirmed before it had an inbox, if the peer that fills it has not read that yet.
+    pub fn new(is_founder: bool) -> Self {
+        Self { state: if is_founder { State::Whole } else { State::Doubted }, received: 0, has_compared: true }
+    }
+
+    pub fn doubt(&mut self) {
+        *self = Self { state: State::Doubted, received: 0, has_compared: false };
+    }
+
     pub fn count(&mut self, bytes: usize) {
-        if let Self::Whole(received) = self {
-            *received += bytes;
-            if *received >= SAFE_BYTES {
-                *self = Self::Doubted;
-            }
+        self.received = self.received.saturating_add(bytes);
+        // The probes of a check under way come behind these frames.
+        if self.received >= SAFE_BYTES && matches!(self.state, State::Whole | State::Doubted) {
+            self.doubt();
         }
     }
 
     /// The inbox has no backlog.
     pub fn reset_count(&mut self) {
-        if let Self::Whole(received) = self {
-            *received = 0;
-        }
+        self.received = 0;
     }
 
     pub fn is_whole(&self) -> bool {
-        matches!(self, Self::Whole(_))
+        matches!(self.state, State::Whole)
     }
 
-    /// When to ask another peer.
+    /// When to ask again.
     pub fn due(&self) -> Option<Timestamp> {
-        if let Self::Asked(at) = self { Some(at.plus_ms(ANSWER_MS)) } else { None }
+        match self.state {
+            State::Searching(at) | State::Asking { at, .. } => Some(at.plus_ms(ANSWER_MS)),
+            State::Whole | State::Doubted | State::Draining(_) => None,
+        }
     }
 }
 
 impl Replica {
     /// The connection to the broker was lost, and there is a new one.
     pub fn reconnected(&mut self) {
-        self.inbox_check = InboxCheck::Doubted;
+        self.inbox_check.doubt();
     }
 
     /// Notes that this replica includes the state that a peer had at this root.
     pub(super) fn include(&mut self, peer: &str, root: Digest) {
         self.members.include(peer, root);
-        let counts = matches!(self.inbox_check, InboxCheck::Whole(_) | InboxCheck::Asked(_));
-        if counts && self.members.get(peer).is_some_and(|member| member.complete) {
-            self.inbox_check = InboxCheck::Whole(0);
+        let InboxCheck { state, received, has_compared } = &mut self.inbox_check;
+        match state {
+            State::Whole if self.members.get(peer).is_some_and(|member| member.complete) => *received = 0,
+            State::Asking { peers, .. } => {
+                let Some(is_whole) = peers.get(peer).and_then(|peer| peer.is_whole) else { return };
+                peers.remove(peer);
+                *has_compared = true;
+                if is_whole || peers.is_empty() {
+                    (*state, *received) = (State::Whole, 0);
+                }
+            }
+            State::Whole | State::Doubted | State::Draining(_) | State::Searching(_) => {}
         }
     }
 
     /// Takes the next step out of the doubt.
     pub(super) fn check_inbox(&mut self, turn: &mut Turn<'_>) {
-        match self.inbox_check {
-            InboxCheck::Whole(_) => {}
-            InboxCheck::Doubted => self.inbox_check = InboxCheck::Draining(self.barrier.mark()),
-            InboxCheck::Draining(mark) if !self.barrier.has_passed(mark) => {}
-            // The answer has shown a difference, perhaps.
-            InboxCheck::Asked(at) if turn.now.0.abs_diff(at.0) < ANSWER_MS => self.repair.hurry(turn.now),
-            InboxCheck::Draining(_) | InboxCheck::Asked(_) => self.ask_for_root(turn),
+        let now = turn.now;
+        let waited_ms = |at: Timestamp| now.0.abs_diff(at.0);
+        let InboxCheck { state, has_compared, .. } = &mut self.inbox_check;
+        match state {
+            State::Whole => {}
+            State::Doubted => *state = State::Draining(self.barrier.mark()),
+            State::Draining(mark) if !self.barrier.has_passed(*mark) => {}
+            // An answer has shown a difference, perhaps.
+            State::Searching(at) | State::Asking { at, .. } if waited_ms(*at) < ANSWER_MS => self.repair.hurry(now),
+            // This replica has paused, so the silence of its peers says nothing.
+            State::Searching(at) | State::Asking { at, .. } if waited_ms(*at) >= SILENT_MS => {
+                *state = State::Draining(self.barrier.mark());
+            }
+            State::Draining(_) | State::Searching(_) => self.choose_peers(turn),
+            State::Asking { peers, .. } => {
+                peers.retain(|_, peer| waited_ms(peer.heard_at) < SILENT_MS);
+                match (peers.is_empty(), *has_compared) {
+                    (true, true) => *state = State::Whole,
+                    (true, false) => self.choose_peers(turn),
+                    (false, _) => self.ask_peers(turn),
+                }
+            }
         }
     }
 
-    fn ask_for_root(&mut self, turn: &mut Turn<'_>) {
-        let peers = || self.members.awake_peers(&self.name, turn.now).filter(|(_, member)| member.complete);
-        let route = match peers().nth((turn.chance)() as usize % peers().count().max(1)) {
-            Some((name, _)) => Route::One(name.to_owned()),
-            None if matches!(self.inbox_check, InboxCheck::Asked(_)) => return self.inbox_check = InboxCheck::Whole(0),
-            // Peers may have come while this replica heard nothing.
-            None => Route::Everyone,
+    fn choose_peers(&mut self, turn: &mut Turn<'_>) {
+        let (now, number) = (turn.now, (turn.chance)() & !(IS_ANSWER | IS_WHOLE));
+        let awake = || self.members.awake_peers(&self.name, now).filter(|(_, member)| member.complete);
+        let count = awake().count();
+        let chosen = awake().chain(awake()).skip((turn.chance)() as usize % count.max(1)).take(count.min(PEERS_MAX));
+        let peers = chosen.map(|(name, _)| (name.to_owned(), Peer { heard_at: now, is_whole: None })).collect();
+        let InboxCheck { state, has_compared, .. } = &mut self.inbox_check;
+        if count > 0 {
+            *state = State::Asking { number, at: now, peers };
+            self.ask_peers(turn);
+        } else if *has_compared || matches!(state, State::Searching(_)) {
+            *state = State::Whole;
+        } else {
+            *state = State::Searching(now);
+            self.send(Route::Everyone, Body::Probe(number), Some(PROBE_MS), turn);
+        }
+    }
+
+    fn ask_peers(&mut self, turn: &Turn<'_>) {
+        let State::Asking { number, at, peers } = &mut self.inbox_check.state else { return };
+        *at = turn.now;
+        let number = *number;
+        for name in peers.keys().cloned().collect::<Vec<_>>() {
+            self.send(Route::One(name), Body::Probe(number), Some(PROBE_MS), turn);
+        }
+    }
+
+    /// Takes in the question of a peer, or its answer.
+    pub(super) fn take_peers_probe(&mut self, from: Sender<'_>, number: u64, turn: &mut Turn<'_>) {
+        let peer = match &mut self.inbox_check.state {
+            State::Asking { number: asked, peers, .. } if number & !IS_WHOLE == *asked | IS_ANSWER => {
+                peers.get_mut(from.name())
+            }
+            _ => None,
         };
-        self.send_probe(route, turn);
-        self.inbox_check = InboxCheck::Asked(turn.now);
+        if let Some(peer) = peer.filter(|_| from.complete) {
+            *peer = Peer { heard_at: turn.now, is_whole: Some(number & IS_WHOLE != 0) };
+            self.hear(from, Root::Current, turn);
+            self.compare(from, turn);
+        } else if self.hear(from, Root::Old, turn) && number & IS_ANSWER == 0 && from.name() != self.name {
+            let number = number & !IS_WHOLE | IS_ANSWER | if self.inbox_check.is_whole() { IS_WHOLE } else { 0 };
+            self.send(Route::One(from.name().to_owned()), Body::Probe(number), Some(PROBE_MS), turn);
+        }
     }
 }

@@ -9,11 +9,14 @@ use super::Replica;
 use super::barrier::Mark;
 use crate::effect::{FrameId, Receipt, Route, Verdict};
 use crate::ids::dot::Dot;
+use crate::ids::intervals::DotSet;
 use crate::refusal::Refusal;
+use crate::spread::outbox::Written;
 use crate::store::Write;
 use crate::time::{Timestamp, Turn};
 use crate::types::operation::Operation;
 use crate::types::rights::{self, Need};
+use crate::values::catalog::Catalog;
 use crate::values::cell::DataType;
 use crate::wire::frame::Body;
 
@@ -23,9 +26,13 @@ const PATIENCE_MS: u64 = 5_000;
 const ABANDONED_MS: u64 = 900;
 const CLAIMS_MAX: usize = 1_000;
 
-/// The requests that wait for rights, by the number in their header `dayfly-lease`.
 #[derive(Debug, Default)]
-pub(super) struct Claims(BTreeMap<u64, Claim>);
+pub(super) struct Claims {
+    /// The requests that wait for rights, by the number in their header `dayfly-lease`.
+    open: BTreeMap<u64, Claim>,
+    /// Among these are the leases of an earlier incarnation that others may not know to be gone.
+    orphans: DotSet,
+}
 
 #[derive(Debug)]
 struct Claim {
@@ -48,16 +55,23 @@ enum Stage {
 
 impl Claims {
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.open.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.open.is_empty()
+    }
+
+    /// Ends all claims after a freeze beyond the retention, in which these writes were not confirmed.
+    pub fn start_anew(&mut self, unsettled: &[Written]) {
+        let leases = std::mem::take(&mut self.open).into_values().flat_map(|claim| claim.leases);
+        self.orphans.extend(&leases.collect());
+        unsettled.iter().for_each(|written| self.orphans.extend(&written.dots));
     }
 
     /// When the first runs out of time.
     pub fn due(&self) -> Option<Timestamp> {
-        self.0.values().map(|claim| claim.began.plus_ms(PATIENCE_MS)).min()
+        self.open.values().map(|claim| claim.began.plus_ms(PATIENCE_MS)).min()
     }
 }
 
@@ -81,7 +95,7 @@ impl Replica {
             Some(number) => number,
             None => *number.insert(self.begin_claim(&needs, turn)?),
         };
-        let claim = self.claims.0.get_mut(&number).filter(|claim| claim.needs == needs).ok_or(Refusal::NoRights)?;
+        let claim = self.claims.open.get_mut(&number).filter(|claim| claim.needs == needs).ok_or(Refusal::NoRights)?;
         claim.asked_at = turn.now;
         let (stage, leases) = (claim.stage, claim.leases.clone());
         match stage {
@@ -114,14 +128,14 @@ impl Replica {
 
     fn begin_claim(&mut self, needs: &[Need], turn: &mut Turn<'_>) -> Result<u64, Refusal> {
         let is_abandoned = |claim: &Claim| turn.now.since_ms(claim.asked_at) >= ABANDONED_MS && claim.needs == needs;
-        if let Some((number, _)) = self.claims.0.iter().find(|(_, claim)| is_abandoned(claim)) {
+        if let Some((number, _)) = self.claims.open.iter().find(|(_, claim)| is_abandoned(claim)) {
             return Ok(*number);
         }
         if !self.is_awake || self.claims.len() >= CLAIMS_MAX {
             return Err(Refusal::NoRights);
         }
         let (number, now) = ((turn.chance)(), turn.now);
-        self.claims.0.insert(
+        self.claims.open.insert(
             number,
             Claim { needs: needs.to_vec(), leases: Vec::new(), stage: Stage::Waiting, began: now, asked_at: now },
         );
@@ -144,13 +158,13 @@ impl Replica {
         let body = self.encode(Body::Lease(self.store.extract(&dots)), turn);
         let frame = self.outbox.send_burst(Route::Everyone, body, turn.now);
         let stage = Stage::Publishing(self.publish(frame));
-        self.claims.0.entry(number).and_modify(|claim| (claim.leases, claim.stage) = (leases, stage));
+        self.claims.open.entry(number).and_modify(|claim| (claim.leases, claim.stage) = (leases, stage));
         Ok(())
     }
 
     /// Notes the outcome of a publish, which may be that of leases.
     pub(super) fn settle_leases(&mut self, Receipt { id, verdict }: Receipt, turn: &mut Turn<'_>) {
-        let Some((number, claim)) = self.claims.0.iter_mut().find(|(_, claim)| claim.stage == Stage::Publishing(id))
+        let Some((number, claim)) = self.claims.open.iter_mut().find(|(_, claim)| claim.stage == Stage::Publishing(id))
         else {
             return;
         };
@@ -164,13 +178,30 @@ impl Replica {
 
     /// Removes what is left of the leases of a claim.
     fn give_back(&mut self, number: u64, turn: &mut Turn<'_>) {
-        let Some(claim) = self.claims.0.get_mut(&number) else { return };
+        let Some(claim) = self.claims.open.get_mut(&number) else { return };
         claim.stage = Stage::Waiting;
         let mut leases = std::mem::take(&mut claim.leases);
         leases.retain(|lease| self.store.is_live(*lease));
+        self.drop_leases(&leases, turn);
+    }
+
+    /// Removes the leases of an earlier incarnation, once its decrements were made again.
+    pub(super) fn give_back_orphans(&mut self, turn: &mut Turn<'_>) {
+        if self.claims.orphans.is_empty() {
+            return;
+        }
+        let is_lease = |Dot { writer, seq }: &Dot| {
+            let mut cells = self.store.entries_within(*writer, seq.0, seq.0).map(|entry| self.store.cell_of(entry));
+            cells.any(|cell| matches!(Catalog::of(cell), Some((Catalog::Rights, _))))
+        };
+        let leases: Vec<Dot> = std::mem::take(&mut self.claims.orphans).dots().filter(is_lease).collect();
+        self.drop_leases(&leases, turn);
+    }
+
+    fn drop_leases(&mut self, leases: &[Dot], turn: &mut Turn<'_>) {
         if !leases.is_empty() {
             let writer = self.own_writer(turn);
-            self.drop_entries(writer, &leases, turn);
+            self.drop_entries(writer, leases, turn);
             // Others may wait for these rights.
             self.flush(turn);
         }
@@ -178,12 +209,13 @@ impl Replica {
 
     pub(super) fn end_claim(&mut self, number: u64, turn: &mut Turn<'_>) {
         self.give_back(number, turn);
-        self.claims.0.remove(&number);
+        self.claims.open.remove(&number);
     }
 
     /// Ends the claims whose time is over, or all.
     pub(super) fn end_claims(&mut self, all: bool, turn: &mut Turn<'_>) {
-        let over = self.claims.0.iter().filter(|(_, claim)| all || turn.now.0.abs_diff(claim.began.0) >= PATIENCE_MS);
+        let over =
+            self.claims.open.iter().filter(|(_, claim)| all || turn.now.0.abs_diff(claim.began.0) >= PATIENCE_MS);
         over.map(|(number, _)| *number).collect::<Vec<_>>().into_iter().for_each(|number| self.end_claim(number, turn));
     }
 }

@@ -1,6 +1,5 @@
 //! Moving to a fresh instance, since an instance never gives back memory.
 
-use super::inbox_check::InboxCheck;
 use super::{Counts, Replica};
 use crate::config::Config;
 use crate::effect::{Effects, FrameId};
@@ -136,7 +135,7 @@ impl Replica {
             self.repair.suspect(name, turn);
         }
         // The other instance may have been in doubt.
-        self.inbox_check = InboxCheck::Doubted;
+        self.inbox_check.doubt();
         (self.is_awake, self.has_told_complete) = (true, true);
         Ok(())
     }

@@ -32,6 +32,7 @@ impl Replica {
         if self.repair.is_complete() {
             self.recall_asleep();
             self.redo(turn);
+            self.give_back_orphans(turn);
         }
     }
 
