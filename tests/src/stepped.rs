@@ -10,6 +10,7 @@ use dayfly_conformance::stage::{Runner, Stage};
 use dayfly_conformance::text::Variables;
 use dayfly_core::config::Config;
 use dayfly_core::effect::{FrameId, Verdict};
+use dayfly_core::http::Response;
 
 use crate::actor::{Actor, Phase};
 use crate::broker::ActorId;
@@ -237,6 +238,19 @@ impl SteppedStage {
         Ok(())
     }
 
+    /// Asks as a host does: again and again while a decrement waits for its lease (`wit/leases.wit`).
+    fn hold(&mut self, id: ActorId, request: &Request) -> Result<Response> {
+        let until = self.world.now.plus_ms(CONFIRM_MS);
+        let mut response = self.world.invoke(id, &to_core(request))?;
+        while let Some(lease) = response.headers.iter().find(|(name, _)| name == "dayfly-lease") {
+            ensure!(self.world.step(until, false)?, "a decrement still waits for its lease after {CONFIRM_MS} ms");
+            let mut again = to_core(request);
+            again.headers.push(lease.clone());
+            response = self.world.invoke(id, &again)?;
+        }
+        Ok(response)
+    }
+
     /// What becomes of the frame that an answer waits for. No word for [`CONFIRM_MS`] is as good as a failure.
     fn verdict(&mut self, id: ActorId, frame: FrameId) -> Result<Verdict> {
         let until = self.world.now.plus_ms(CONFIRM_MS);
@@ -351,7 +365,7 @@ impl Stage for SteppedStage {
 
     fn request(&mut self, label: &str, request: &Request, confirmed: bool) -> Result<Answer> {
         let id = self.find(label, Phase::Awake)?;
-        let response = self.world.invoke(id, &to_core(request))?;
+        let response = self.hold(id, request)?;
         if let (true, Some(frame)) = (confirmed, response.after)
             && self.verdict(id, frame)? != Verdict::Confirmed
         {

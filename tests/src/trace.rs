@@ -45,6 +45,8 @@ pub fn outline(body: &[u8], cluster: &str) -> String {
             let (members, counts, parts) = (members.iter().count(), tally.entry_count(), chunk.parts.len());
             write!(line, "combined, {members} members, {counts} counts, {parts} parts")
         }
+        Body::Lease(_) => write!(line, "lease"),
+        Body::Fire(name, _) => write!(line, "fire {name}"),
         Body::Probe(_) => write!(line, "probe"),
         Body::Handover(_) => write!(line, "handover"),
         Body::SnapshotDue => write!(line, "snapshot due"),

@@ -7,7 +7,8 @@ use dayfly_core::config::Config;
 use dayfly_core::effect::{Effects, Receipt, Verdict};
 use dayfly_core::frame::Frame;
 use dayfly_core::http::{Request, Response};
-use dayfly_core::time::Timestamp;
+use dayfly_core::replica::Replica;
+use dayfly_core::time::{Timestamp, Turn};
 
 use super::cluster::{Cluster, Event};
 use super::node::{Node, NodeId, Phase};
@@ -49,6 +50,7 @@ impl Cluster<'_> {
             late: Vec::new(),
             received: 0,
             taken: Default::default(),
+            is_detached: false,
             wants_replay: false,
             replaying: None,
             saved: 0,
@@ -74,6 +76,14 @@ impl Cluster<'_> {
         let clock = node.clock(now);
         self.trace.call(id.0, name, clock.0);
         call(&mut *node.life, clock).with_context(|| format!("{name} of {} at {now}", node.name))
+    }
+
+    /// Makes a call that only the core offers here, and does what it asks for.
+    pub fn call_core(&mut self, id: NodeId, call: impl FnOnce(&mut Replica, &mut Turn<'_>) -> Effects) -> Result<()> {
+        let (node, chance) = (&mut self.nodes[id.0], &mut self.chance);
+        let mut turn = Turn { now: node.clock(self.now), chance: &mut || chance.number() };
+        let effects = call(node.life.replica().context("it is not the core")?, &mut turn);
+        self.absorb(id, &effects)
     }
 
     /// Wakes a node for a time, or prolongs its awake period.

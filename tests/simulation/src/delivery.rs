@@ -177,7 +177,13 @@ impl Cluster<'_> {
             return;
         }
         let (now, retention) = (self.time(), Duration::from_millis(self.plan.config.retention_ms));
-        let node = &self.nodes[id.0];
+        let node = &mut self.nodes[id.0];
+        if std::mem::take(&mut node.is_detached)
+            && self.plan.is_faithful
+            && let Some(replica) = node.life.replica()
+        {
+            replica.reconnected();
+        }
         self.owners.insert(node.name.clone(), id);
         self.broker.attach(&node.name, retention, now);
         self.broker.serve(&node.name, Source::Anyone, node.serve_anyone, now);
@@ -186,6 +192,7 @@ impl Cluster<'_> {
 
     /// A node's link to the broker is gone: what it has not acknowledged goes to others, or comes again.
     pub(super) fn detach(&mut self, id: NodeId) {
+        self.nodes[id.0].is_detached = true;
         self.nodes[id.0].taken.clear();
         self.nodes[id.0].replaying = None;
         self.broker.detach(&self.nodes[id.0].name, self.time());
@@ -268,6 +275,7 @@ impl Cluster<'_> {
         let is_refused = self.cut_off.contains(&id) || self.gate.as_mut().is_some_and(|gate| !gate(id, frame));
         let fails = is_refused || self.happens(self.plan.failure);
         let mut verdict = if fails { Verdict::Failed } else { Verdict::Confirmed };
+        let mut arrived_ms = 0;
         // A connection that broke may have carried the frame before.
         if !is_refused && (!fails || self.happens(500)) {
             let now = self.time();
@@ -288,7 +296,7 @@ impl Cluster<'_> {
                 passing.extend((!is_share).then(|| inbox.cloned()));
                 shares
             });
-            passing.into_iter().for_each(|to| self.pass(id, to, &message));
+            arrived_ms = passing.into_iter().map(|to| self.pass(id, to, &message)).max().unwrap_or(0);
             self.expect_polls();
             if !fails {
                 verdict = match arrived {
@@ -300,7 +308,7 @@ impl Cluster<'_> {
         }
         let receipt = Receipt { id: frame.id, verdict };
         self.nodes[id.0].outstanding.insert(frame.id, ());
-        let after_ms = 1 + self.chance.below(self.plan.confirm_ms);
+        let after_ms = 1 + self.chance.below(self.plan.confirm_ms) + if self.plan.is_faithful { arrived_ms } else { 0 };
         self.schedule(after_ms, Event::Answer(id, receipt));
     }
 
@@ -327,24 +335,25 @@ impl Cluster<'_> {
         self.is_log_to_fill |= self.log_mark.bytes < self.plan.config.log_bytes / 4;
     }
 
-    /// Sends a message on to an inbox, or to anyone; or loses it, or sends it twice.
-    pub(super) fn pass(&mut self, from: NodeId, to: Option<String>, message: &Message) {
+    /// Sends a message on to an inbox, or to anyone; or loses it, or sends it twice. Gives how long it is under way.
+    pub(super) fn pass(&mut self, from: NodeId, to: Option<String>, message: &Message) -> u64 {
         let passing = Passing { from, to: to.as_deref(), body: &message.body };
         if let Some(filter) = &mut self.filter
             && !filter(&passing)
         {
-            return;
+            return 0;
         }
         if self.happens(self.plan.loss) {
-            return;
+            return 0;
         }
         let copies = if self.happens(self.plan.duplication) { 2 } else { 1 };
+        let mut first_ms = None;
         for _ in 0..copies {
             let mut after_ms = 1 + self.chance.below(3);
             if self.happens(self.plan.lateness) {
                 after_ms += self.chance.below(self.plan.late_ms);
             }
-            if self.plan.lateness == 0 {
+            if self.plan.lateness == 0 || (self.plan.is_faithful && first_ms.is_none()) {
                 // Brokers keep the order of what one sender sends to one queue, if nothing is sent again.
                 let last = self.arrivals.entry((from, to.clone())).or_default();
                 *last = (*last).max(self.now + after_ms);
@@ -352,7 +361,9 @@ impl Cluster<'_> {
             }
             let to = to.clone().map_or(dayfly_broker::Route::Anyone, dayfly_broker::Route::One);
             self.schedule(after_ms, Event::Arrive(to, message.clone()));
+            first_ms.get_or_insert(after_ms);
         }
+        first_ms.unwrap_or(0)
     }
 
     pub(super) fn answer(&mut self, id: NodeId, receipt: Receipt) -> Result<()> {

@@ -9,8 +9,10 @@ const FIELDS: [&str; 3] = ["f", "g", "h"];
 const ELEMENTS: [&str; 5] = ["\"a\"", "\"b\"", "7", "[1,\"x\"]", "{\"y\":null}"];
 const NUMBERS: [&str; 6] = ["-3", "0", "2.5", "7", "1000", "-0.25"];
 /// The leaves of maps.
-const LEAVES: [DataType; 6] = [
+const LEAVES: [DataType; 8] = [
     DataType::PnCounter,
+    DataType::LexCounter,
+    DataType::TwoPSet,
     DataType::OrSet,
     DataType::LwwRegister,
     DataType::MvRegister,
@@ -26,10 +28,11 @@ pub fn pick<T: Copy>(chance: &mut Chance, choices: &[T]) -> T {
 /// What is done to a key of this type; `deletes`: also what takes fields of maps away. `depth` is 0 but within maps.
 pub fn deed(chance: &mut Chance, data_type: DataType, deletes: bool, depth: u32) -> Deed {
     match data_type {
-        DataType::GCounter => Deed::Count(chance.below(10) as i64),
-        DataType::PnCounter => Deed::Count(chance.below(20) as i64 - 10),
+        // A decrement of a bcounter takes a lease, which the tests of bounded counters follow.
+        DataType::GCounter | DataType::BCounter => Deed::Count(chance.below(10) as i64),
+        DataType::PnCounter | DataType::LexCounter => Deed::Count(chance.below(20) as i64 - 10),
         DataType::GSet => Deed::Add(some(chance, &ELEMENTS)),
-        DataType::OrSet | DataType::RwSet => match chance.below(3) {
+        DataType::OrSet | DataType::RwSet | DataType::TwoPSet => match chance.below(3) {
             0 => Deed::Remove(some(chance, &ELEMENTS)),
             _ => Deed::Add(some(chance, &ELEMENTS)),
         },
@@ -38,7 +41,7 @@ pub fn deed(chance: &mut Chance, data_type: DataType, deletes: bool, depth: u32)
         DataType::MaxRegister | DataType::MinRegister => Deed::Set(pick(chance, &NUMBERS).to_owned()),
         DataType::Map if deletes && chance.below(6) == 0 => Deed::RemoveFields(some(chance, &FIELDS)),
         DataType::Map => {
-            let leaves = if depth < 2 { &LEAVES[..] } else { &LEAVES[..5] };
+            let leaves = if depth < 2 { &LEAVES[..] } else { &LEAVES[..LEAVES.len() - 1] };
             let mut names: Vec<&str> = FIELDS.to_vec();
             names.truncate(1 + chance.below(2) as usize);
             let field = |name: &str| {
@@ -47,7 +50,11 @@ pub fn deed(chance: &mut Chance, data_type: DataType, deletes: bool, depth: u32)
             };
             Deed::Update(names.into_iter().map(field).collect())
         }
-        DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold => {
+        DataType::Pair => {
+            let (half, leaf) = (pick(chance, &["fst", "snd"]), pick(chance, &LEAVES));
+            Deed::Half(half, leaf, Box::new(deed(chance, leaf, deletes, depth + 1)))
+        }
+        DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold | DataType::Catalog => {
             unreachable!("no key has this type")
         }
     }

@@ -242,7 +242,7 @@ impl Cluster<'_> {
 
         let mut expected: BTreeMap<(String, DataType), Option<serde_json::Value>> = BTreeMap::new();
         for (name, data_type) in history.keys() {
-            let is_counter = matches!(data_type, DataType::GCounter | DataType::PnCounter);
+            let is_counter = data_type.is_counter();
             if is_counter && let Some(sum) = history.sum(&name, data_type, &last) {
                 let sum = serde_json::from_str(&sum.to_string()).context("a sum is a number")?;
                 let exists = last.read(&name, data_type).is_some();

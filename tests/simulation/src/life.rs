@@ -55,6 +55,11 @@ pub trait Life {
     fn store(&self) -> Option<&Store> {
         None
     }
+
+    /// The replica itself, likewise: for `calls` and `leases`.
+    fn replica(&mut self) -> Option<&mut Replica> {
+        None
+    }
 }
 
 /// What `start` gives: an instance with its first effects, or the refusal.
@@ -157,6 +162,10 @@ impl Life for CoreLife {
 
     fn store(&self) -> Option<&Store> {
         Some(self.replica.store())
+    }
+
+    fn replica(&mut self) -> Option<&mut Replica> {
+        Some(&mut self.replica)
     }
 
     fn incarnation(&self) -> u64 {

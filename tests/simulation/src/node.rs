@@ -66,6 +66,8 @@ pub struct Node {
     pub received: u64,
     /// The messages of the queue `combiner` that are not acknowledged, with their numbers among all that were received.
     pub taken: VecDeque<(u64, Delivery<Rc<[u8]>>)>,
+    /// Whether its link to the broker was lost, and there is no new one.
+    pub is_detached: bool,
     /// Whether it waits for the log.
     pub wants_replay: bool,
     /// Which entries of the log are to be read, while it is.

@@ -62,6 +62,9 @@ pub struct Plan {
     pub poll_ms: u64,
     /// Whether replicas fold. The witness follows each dot, so such runs are judged by their values alone.
     pub folds: bool,
+    /// Whether the broker keeps what bounded counters rest on: it keeps the order of a sender's frames, and confirms a frame when it is
+    /// in every inbox. Hosts then report each new connection.
+    pub is_faithful: bool,
     /// The configuration of all.
     pub config: Config,
     /// How often replicas speak to their neighbours in an overlay; none: they speak to everyone.
@@ -109,6 +112,7 @@ impl Plan {
             config,
             overlay_ms: None,
             folds: false,
+            is_faithful: false,
         };
         // Drawn last, so that these do not change what a seed is like otherwise.
         if pick(&[0, 0, 1]) == 1 {
@@ -162,6 +166,7 @@ impl Plan {
             config: Config::usual("simulated"),
             overlay_ms: None,
             folds: false,
+            is_faithful: false,
         }
     }
 

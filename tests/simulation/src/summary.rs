@@ -38,6 +38,8 @@ pub fn summary(body: &[u8], cluster: &str) -> String {
             let members = members.iter().count();
             format!("combined ({}, {} counts, {members} members)", chunk(joined), tally.entry_count())
         }
+        Body::Lease(lease) => format!("lease ({})", chunk(lease)),
+        Body::Fire(name, id) => format!("fire {name} {id:x}"),
         Body::Probe(_) => "probe".to_owned(),
         Body::Handover(handover) => format!("handover after {:?}", handover.last),
         Body::SnapshotDue => "snapshot due".to_owned(),

@@ -71,9 +71,14 @@ impl Cluster<'_> {
                 Body::Link(link) => !link.chunk.is_empty(),
                 // If one comes late, its tree grows anew, and whoever is new in a place is told of the members.
                 Body::Members(_) => self.plan.overlay_ms.is_none(),
-                Body::Wake | Body::Ask(_) | Body::Answer(_) | Body::Near(_) | Body::Probe(_) | Body::Handover(_) => {
-                    true
-                }
+                Body::Wake
+                | Body::Ask(_)
+                | Body::Answer(_)
+                | Body::Near(_)
+                | Body::Probe(_)
+                | Body::Handover(_)
+                | Body::Lease(_)
+                | Body::Fire(..) => true,
             }
         };
         self.tapped().into_iter().filter(is_other).count()
@@ -106,7 +111,7 @@ impl Cluster<'_> {
                 }
                 Body::Ask(_) | Body::Answer(_) | Body::Beat | Body::Wake | Body::Delta(_) | Body::Members(_) => {}
                 Body::Share(_) | Body::Combined(..) | Body::SnapshotDue | Body::Link(_) | Body::Near(_) => {}
-                Body::Probe(_) | Body::Handover(_) => {}
+                Body::Probe(_) | Body::Handover(_) | Body::Lease(_) | Body::Fire(..) => {}
             }
         }
         count.rounds = times.values().map(|times| times.len() as u64).max().unwrap_or(0);

@@ -30,6 +30,8 @@ pub enum Deed {
     Update(Vec<(String, DataType, Deed)>),
     /// Maps.
     RemoveFields(Vec<String>),
+    /// Pairs: `fst` or `snd`.
+    Half(&'static str, DataType, Box<Deed>),
     /// Any key.
     Delete,
 }
@@ -61,14 +63,11 @@ impl Deed {
             Self::Flag(true) => json!({ "enable": true }),
             Self::Flag(false) => json!({ "disable": true }),
             Self::Update(fields) => {
-                let field = |(name, data_type, deed): &(String, DataType, Deed)| {
-                    let mut body = deed.to_json();
-                    body.insert("type".into(), data_type.name().into());
-                    (name.clone(), Value::Object(body))
-                };
+                let field = |(name, data_type, deed): &(String, DataType, Deed)| (name.clone(), deed.typed(*data_type));
                 json!({ "update": fields.iter().map(field).collect::<Map<_, _>>() })
             }
             Self::RemoveFields(fields) => json!({ "remove": fields }),
+            Self::Half(half, data_type, deed) => json!({ *half: deed.typed(*data_type) }),
             Self::Delete => json!({ "delete": true }),
         };
         match body {
@@ -77,11 +76,19 @@ impl Deed {
         }
     }
 
+    /// The same with the type, as it stands for a field.
+    fn typed(&self, data_type: DataType) -> Value {
+        let mut body = self.to_json();
+        body.insert("type".into(), data_type.name().into());
+        Value::Object(body)
+    }
+
     /// Whether it takes away more than it replaces, so that what was counted may be gone.
     pub fn deletes(&self) -> bool {
         match self {
             Self::Delete | Self::RemoveFields(_) => true,
             Self::Update(fields) => fields.iter().any(|(_, _, deed)| deed.deletes()),
+            Self::Half(_, _, deed) => deed.deletes(),
             Self::Count(_) | Self::Add(_) | Self::Remove(_) | Self::Set(_) | Self::Flag(_) => false,
         }
     }
@@ -99,7 +106,7 @@ pub enum Content {
     Baseline(DataType, Dot, i128),
     /// A set's element.
     Element(String),
-    /// What an `rwset` says of an element: whether it was added.
+    /// What an `rwset` or a `twopset` says of an element: whether it was added.
     Stated(bool, String),
     /// The value of an `lwwregister` with its clock.
     Stamped(u64, String),
@@ -121,13 +128,13 @@ impl Content {
                 let up = reader.number().ok()?;
                 reader.end().ok().map(|()| Self::Total(up.into()))
             }
-            DataType::PnCounter => {
+            DataType::PnCounter | DataType::BCounter | DataType::LexCounter => {
                 let mut reader = Reader::new(payload);
                 let (up, down) = (reader.number().ok()?, reader.number().ok()?);
                 reader.end().ok().map(|()| Self::Total(i128::from(up) - i128::from(down)))
             }
             DataType::GSet | DataType::OrSet => text(payload).map(Self::Element),
-            DataType::RwSet => {
+            DataType::RwSet | DataType::TwoPSet => {
                 let (said, element) = payload.split_first()?;
                 text(element).map(|element| Self::Stated(*said == 1, element))
             }
@@ -139,7 +146,12 @@ impl Content {
             DataType::EwFlag | DataType::DwFlag => payload.first().map(|said| Self::Flag(*said == 1)),
             DataType::MaxRegister | DataType::MinRegister => text(payload).map(Self::Number),
             DataType::Baseline => Baseline::parse(payload).ok().map(|it| Self::Baseline(it.leaf, it.up_to, it.total)),
-            DataType::Map | DataType::Expiry | DataType::Repeat | DataType::Fold => None,
+            DataType::Map
+            | DataType::Pair
+            | DataType::Expiry
+            | DataType::Repeat
+            | DataType::Fold
+            | DataType::Catalog => None,
         }
     }
 
@@ -223,17 +235,20 @@ impl<'v> Draft<'v> {
                     self.perform_at(&inner, deed)?;
                 }
             }
+            (DataType::Pair, Deed::Half(half, leaf, deed)) => {
+                return self.perform_at(&Cell { path: vec![(*half).into()], leaf: *leaf, ..cell.clone() }, deed);
+            }
             (DataType::Map, Deed::RemoveFields(fields)) => {
                 for field in fields {
                     let mut path = cell.path.clone();
                     path.push(field.as_str().into());
                     let cells = self.cells(|other| {
-                        other.name == cell.name && other.key_type == DataType::Map && other.path.starts_with(&path)
+                        other.name == cell.name && other.key_type == cell.key_type && other.path.starts_with(&path)
                     });
                     cells.iter().for_each(|cell| self.drop_where(cell, |_, _| true));
                 }
             }
-            (DataType::GCounter | DataType::PnCounter, Deed::Count(by)) => return self.count(cell, *by),
+            (leaf, Deed::Count(by)) if leaf.is_counter() => return self.count(cell, *by),
             (DataType::GSet, Deed::Add(elements)) => {
                 for element in each_once(elements) {
                     if !self.live(cell).iter().any(|(_, content)| content.element() == Some(element)) {
@@ -252,8 +267,13 @@ impl<'v> Draft<'v> {
                     self.drop_where(cell, |_, content| content.element() == Some(element));
                 }
             }
-            (DataType::RwSet, Deed::Add(elements) | Deed::Remove(elements)) => {
+            (DataType::RwSet | DataType::TwoPSet, Deed::Add(elements) | Deed::Remove(elements)) => {
                 for element in each_once(elements) {
+                    let removal = Content::Stated(false, element.to_owned());
+                    let is_final = cell.leaf == DataType::TwoPSet && matches!(deed, Deed::Add(_));
+                    if is_final && self.live(cell).iter().any(|(_, content)| *content == removal) {
+                        continue;
+                    }
                     self.drop_where(cell, |_, content| content.element() == Some(element));
                     self.put(cell, Content::Stated(matches!(deed, Deed::Add(_)), element.to_owned()));
                 }

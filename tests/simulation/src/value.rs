@@ -23,7 +23,7 @@ pub fn of_key(data_type: DataType, cells: &Cells) -> Option<Value> {
     };
     let cells: Cells = cells.iter().filter(|(cell, _)| cell.has_value()).map(less_deleted).collect();
     match data_type {
-        DataType::Map => of_map(0, cells.iter()),
+        DataType::Map | DataType::Pair => of_map(0, cells.iter()),
         _ => cells.values().find(|entries| !entries.is_empty()).map(|entries| of_cell(data_type, entries)),
     }
 }
@@ -31,10 +31,14 @@ pub fn of_key(data_type: DataType, cells: &Cells) -> Option<Value> {
 /// What a write's answer shows of a key that has no entry.
 pub fn of_nothing(data_type: DataType) -> Value {
     match data_type {
-        DataType::GSet | DataType::OrSet | DataType::RwSet | DataType::MvRegister => Value::Array(Vec::new()),
-        DataType::Map => Value::Object(Map::new()),
+        DataType::GSet | DataType::OrSet | DataType::RwSet | DataType::TwoPSet | DataType::MvRegister => {
+            Value::Array(Vec::new())
+        }
+        DataType::Map | DataType::Pair => Value::Object(Map::new()),
         DataType::GCounter
         | DataType::PnCounter
+        | DataType::BCounter
+        | DataType::LexCounter
         | DataType::LwwRegister
         | DataType::EwFlag
         | DataType::DwFlag
@@ -44,7 +48,8 @@ pub fn of_nothing(data_type: DataType) -> Value {
         | DataType::Expiry
         | DataType::Baseline
         | DataType::Repeat
-        | DataType::Fold => Value::Null,
+        | DataType::Fold
+        | DataType::Catalog => Value::Null,
     }
 }
 
@@ -71,9 +76,9 @@ fn of_map<'c>(depth: usize, cells: impl Iterator<Item = (&'c Cell, &'c Vec<(Dot,
 fn of_cell(leaf: DataType, entries: &[(Dot, Content)]) -> Value {
     let contents = || entries.iter().map(|(_, content)| content);
     match leaf {
-        DataType::GCounter | DataType::PnCounter => number(sum(entries)),
+        DataType::GCounter | DataType::PnCounter | DataType::BCounter | DataType::LexCounter => number(sum(entries)),
         DataType::GSet | DataType::OrSet => array(contents().filter_map(Content::element).collect()),
-        DataType::RwSet => {
+        DataType::RwSet | DataType::TwoPSet => {
             let removed: BTreeSet<&str> = contents()
                 .filter(|content| matches!(content, Content::Stated(false, _)))
                 .filter_map(Content::element)
@@ -107,7 +112,13 @@ fn of_cell(leaf: DataType, entries: &[(Dot, Content)]) -> Value {
             let extreme = numbers.max_by(|(a, _), (b, _)| (sign * a).total_cmp(&(sign * b)));
             parse(extreme.expect("a cell has entries").1)
         }
-        DataType::Map | DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold => {
+        DataType::Map
+        | DataType::Pair
+        | DataType::Expiry
+        | DataType::Baseline
+        | DataType::Repeat
+        | DataType::Fold
+        | DataType::Catalog => {
             unreachable!("it has no value of its own")
         }
     }
@@ -136,7 +147,7 @@ pub fn deleted(leaf: DataType, totals: &[(Dot, Content)], baselines: &[(Dot, Con
             totals.iter().filter(|(dot, _)| dot.writer == up_to.writer && *dot > up_to).collect();
         if let Some((_, Content::Total(newest))) = later.pop_last()
             && of == leaf
-            && (leaf == DataType::PnCounter || amount <= *newest)
+            && (leaf != DataType::GCounter || amount <= *newest)
             && later.iter().all(|(_, older)| *older != Content::Total(0))
         {
             latest.insert(up_to.writer, amount);

@@ -170,7 +170,7 @@ impl Witness {
             let mind = &mut self.minds[scene.node];
             // Chunks were checked when they were sent.
             match &frame.body {
-                Body::Delta(chunk) => mind.view.join(&self.model, chunk),
+                Body::Delta(chunk) | Body::Lease(chunk) => mind.view.join(&self.model, chunk),
                 Body::Answer(answer) => mind.said_dead.extend(mind.view.join_piece(&self.model, &answer.chunk)),
                 Body::Combined(combined) => {
                     let said = if combined.tally.is_empty() { Some(&combined.chunk) } else { self.tallied.get(body) };
@@ -195,6 +195,7 @@ impl Witness {
                 | Body::Members(_)
                 | Body::SnapshotDue
                 | Body::Probe(_)
+                | Body::Fire(..)
                 | Body::Handover(_) => {}
             }
         }
@@ -447,7 +448,7 @@ impl Witness {
             "{name} of {} reads {body}, not {expected}",
             data_type.name()
         );
-        if matches!(data_type, DataType::GCounter | DataType::PnCounter) && !expected.is_null() {
+        if data_type.is_counter() && !expected.is_null() {
             let value = expected.as_i64().map(i128::from).or(expected.as_u64().map(i128::from));
             let (low, high) = self.history.bounds(name, data_type);
             let within = value.is_some_and(|value| (low..=high).contains(&value));
@@ -499,7 +500,7 @@ impl Witness {
     /// The part of the state that a frame with these bytes carries, if it carries any.
     pub fn said<'a>(&'a self, bytes: &[u8], body: &'a Body) -> Option<&'a Chunk> {
         match body {
-            Body::Delta(chunk) | Body::Share(chunk) => Some(chunk),
+            Body::Delta(chunk) | Body::Lease(chunk) | Body::Share(chunk) => Some(chunk),
             Body::Answer(answer) => Some(&answer.chunk),
             Body::Combined(combined) if combined.tally.is_empty() => Some(&combined.chunk),
             Body::Combined(_) => self.tallied.get(bytes),
@@ -511,6 +512,7 @@ impl Witness {
             | Body::Members(_)
             | Body::SnapshotDue
             | Body::Probe(_)
+            | Body::Fire(..)
             | Body::Handover(_) => None,
         }
     }
@@ -589,6 +591,7 @@ impl Witness {
                 }
                 true
             }
+            Body::Lease(_) | Body::Fire(..) => bail!("nobody has asked for a lease or defined a trigger"),
             Body::Link(link) => self.sent_along(scene, frame, link)?,
             Body::Near(_) | Body::Ask(Ask { want: Want::Missed(_) | Want::Near { .. }, .. }) => {
                 self.near.insert(frame.body.clone(), self.minds[scene.node].view.clone().into());

@@ -10,6 +10,7 @@ mod log;
 mod membership;
 mod notice;
 mod overlay;
+mod programs;
 mod random;
 mod search;
 mod sleep;

@@ -343,6 +343,8 @@ fn kind(body: &Body) -> &'static str {
         Body::Members(_) => "members",
         Body::Share(_) => "share",
         Body::Combined(..) => "combined",
+        Body::Lease(_) => "lease",
+        Body::Fire(..) => "fire",
         Body::Probe(_) => "probe",
         Body::Handover(_) => "handover",
         Body::SnapshotDue => "snapshot due",

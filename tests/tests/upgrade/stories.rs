@@ -75,21 +75,36 @@ pub fn formats(earlier: &Earlier) -> Result<()> {
         let now = cluster.start(Side::Present).await?;
         let before = cluster.start(Side::Earlier).await?;
         cluster.settle().await?;
+        let put = |path, body| Request { method: "PUT".into(), ..post(path, body) };
         let requests = [
             post("/v1/data/orset/online", r#"{"add":["anna"],"expires_in":60}"#),
             post("/v1/data/ivar/seat", r#"{"set":"anna"}"#),
             post("/v1/data/map/cart", r#"{"update":{"a":{"type":"gcounter","increment":1,"expires_in":60}}}"#),
+            post("/v1/data/bcounter/stock", r#"{"increment":2}"#),
+            post("/v1/data/bcounter/stock", r#"{"decrement":1}"#),
+            post("/v1/data/lexcounter/level", r#"{"increment":1}"#),
+            post("/v1/data/twopset/guests", r#"{"remove":["ben"]}"#),
+            post("/v1/data/pair/both", r#"{"fst":{"type":"gcounter","increment":1}}"#),
+            post("/v1/data/map/cart", r#"{"update":{"b":{"type":"twopset","add":[1]}}}"#),
+            put("/v1/views/all", r#"{"from":{"prefix":""}}"#),
+            put(
+                "/v1/triggers/at-once",
+                r#"{"when":{"view":"all","until":[]},"write":[{"type":"gcounter","key":"fired","increment":1}]}"#,
+            ),
         ];
         for request in &requests {
             let refused = now.invoke(request.clone()).await?;
             let text = String::from_utf8_lossy(&refused.body);
             ensure!(refused.status == 409 && text.contains("needs_upgrade") && text.contains(before.name()), "{text}");
         }
+        // Nothing of it was sent: the earlier one has dropped no frame, and both are empty.
+        ensure!(cluster.settle().await?.is_empty(), "something was written");
+        ensure!(cluster.count(&now, "lease") + cluster.count(&now, "delta") == 0, "something was sent");
         before.leave().await;
         for request in &requests {
             let until = Instant::now() + PATIENCE;
-            while now.invoke(request.clone()).await?.status != 200 {
-                ensure!(Instant::now() < until, "it is refused still");
+            while now.invoke(request.clone()).await?.status >= 300 {
+                ensure!(Instant::now() < until, "{} is refused still", request.path);
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }

@@ -1,0 +1,327 @@
+//! Bounded counters and triggers under all faults at once. `DAYFLY_SEEDS` and `DAYFLY_FIRST_SEED` as in `random.rs`, a sixth as many.
+//!
+//! The founder is never killed, and is away for seconds at most. So confirmed writes survive and newcomers get them, as the bound demands.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dayfly_core::http::Request;
+use dayfly_core::triggers::call::Call;
+use dayfly_simulation::chance::Chance;
+use dayfly_simulation::drawn::pick;
+use dayfly_simulation::node::{NodeId, Phase};
+use dayfly_simulation::plan::Plan;
+use serde_json::json;
+
+use super::{Fault, OVER_MS, Ticket, World, batch, change, define, header_of, keyed, plan, reply, request};
+use crate::agree;
+use crate::random::number;
+
+const FOUNDER: NodeId = NodeId(0);
+const STEPS: u64 = 400;
+const SHORT_RETENTION_MS: u64 = 60_000;
+/// Two bounded counters, and the counter that triggers wait for.
+const KEYS: [(&str, &str); 3] = [("bcounter", "k"), ("bcounter", "l"), ("gcounter", "n")];
+const N: usize = 2;
+
+/// An amount for each of [`KEYS`].
+type Amounts = [i64; 3];
+
+/// Sums of increments and of decrements.
+#[derive(Clone, Copy, Debug, Default)]
+struct Sums {
+    added: Amounts,
+    sold: Amounts,
+}
+
+impl Sums {
+    fn add(&mut self, amounts: Amounts) {
+        for (at, by) in amounts.into_iter().enumerate() {
+            self.added[at] += by.max(0);
+            self.sold[at] -= by.min(0);
+        }
+    }
+}
+
+struct Trigger {
+    bound: u64,
+    definition: Request,
+    /// The ids that its calls had; `None`: it writes.
+    ids: Option<BTreeSet<String>>,
+}
+
+struct Storm {
+    world: World,
+    chance: Chance,
+    /// Whether inboxes overflow. The founder then never stops: some replica that has missed nothing must answer.
+    floods: bool,
+    /// Whether publishes fail. Increments are not repeated then: one whose frame is lost, with its idempotency key, comes with its writer's
+    /// next total and counts twice for good.
+    fails: bool,
+    /// The requests without an answer, each with its number, which a repetition shares.
+    open: BTreeMap<Ticket, (u64, Amounts)>,
+    numbers_applied: BTreeSet<u64>,
+    applied: Sums,
+    /// What each replica was asked since it last had nothing unsettled.
+    under_way: BTreeMap<NodeId, Sums>,
+    away: BTreeMap<NodeId, (Fault, u64)>,
+    triggers: BTreeMap<String, Trigger>,
+    calls: Vec<(NodeId, Call)>,
+}
+
+impl Storm {
+    fn new(seed: u64) -> Self {
+        let mut chance = Chance::new(seed, "programs");
+        let mut draw = |choices: &[u64]| pick(&mut chance, choices);
+        let mut plan = Plan {
+            duplication: draw(&[0, 200]),
+            lateness: draw(&[0, 100]),
+            late_ms: draw(&[20, 200]),
+            failure: draw(&[0, 0, 30]),
+            publish_ms: draw(&[0, 5]),
+            confirm_ms: draw(&[2, 40]),
+            batch: draw(&[1, 300]),
+            poll_ms: draw(&[3, 10]),
+            ..plan()
+        };
+        plan.config.combine_above = draw(&[32, 32, 0, 2]) as u32;
+        plan.config.burst_ms = draw(&[0, 5, 100]) as u32;
+        plan.config.retention_ms = draw(&[plan.config.retention_ms, SHORT_RETENTION_MS]);
+        plan.config.log_bytes = draw(&[0, 0, 16 << 20]);
+        let (floods, fails) = (draw(&[0, 0, 0, 1]) == 1, plan.failure > 0 || draw(&[0, 1]) == 1);
+        let (mut world, [_, _, _]) = World::new(seed, plan);
+        world.write(
+            FOUNDER,
+            request("PUT", "/v1/views/n", &json!({ "from": { "prefix": "n" }, "steps": [{ "sum": "/value" }] })),
+        );
+        Self {
+            world,
+            chance,
+            floods,
+            fails,
+            open: BTreeMap::new(),
+            numbers_applied: BTreeSet::new(),
+            applied: Sums::default(),
+            under_way: BTreeMap::new(),
+            away: BTreeMap::new(),
+            triggers: BTreeMap::new(),
+            calls: Vec::new(),
+        }
+    }
+
+    fn step(&mut self, number: u64) {
+        let now = self.world.cluster.now;
+        self.bring_back(now);
+        let awake = self.world.cluster.in_phase(Phase::Awake);
+        if awake.is_empty() {
+            return self.pass(100);
+        }
+        let [id, other] = [0; 2].map(|_| pick(&mut self.chance, &awake));
+        let (counter, amount) = (self.chance.below(2) as usize, 1 + self.chance.below(3) as i64);
+        let one = |at: usize, by: i64| std::array::from_fn(|key| if key == at { by } else { 0 });
+        match self.chance.below(100) {
+            0..40 => self.order(number, [id, other], one(counter, -amount)),
+            40..48 => self.order(number, [id, other], [-1, -amount, 1]),
+            48..66 => self.order(number, [id, other], one(counter, 2 * amount)),
+            66..74 => self.order(number, [id, other], one(N, amount)),
+            74..77 => self.define(id, number),
+            77..86 => self.answer_call(),
+            86..94 if !self.away.contains_key(&id) => self.strike(id),
+            94..97 if self.world.cluster.living().len() < 6 => {
+                _ = self.world.start(self.chance.below(2_000) as i64 - 1_000)
+            }
+            97 if self.fails => {
+                for id in awake {
+                    if !self.away.contains_key(&id) {
+                        // A restart of the broker.
+                        Fault::CutOff.begin(&mut self.world, id);
+                        self.away.insert(id, (Fault::CutOff, now + 500 + self.chance.below(500)));
+                    }
+                }
+            }
+            98 if self.floods && !self.away.is_empty() && !self.away.contains_key(&FOUNDER) => {
+                self.world.flood(FOUNDER)
+            }
+            _ => {}
+        }
+        // Mostly so little that the next step falls into the midst of a protocol.
+        let most_ms = pick(&mut self.chance, &[1, 5, 5, 20, 20, 100, 500, 4_000]);
+        let pause_ms = self.chance.below(most_ms);
+        self.pass(pause_ms);
+    }
+
+    /// Sends a batch to the first replica, and now and then with the same idempotency key to the second too.
+    fn order(&mut self, number: u64, nodes: [NodeId; 2], amounts: Amounts) {
+        let changes = KEYS.into_iter().zip(amounts).filter(|(_, by)| *by != 0);
+        let mut request = batch(changes.map(|((data_type, name), by)| change(data_type, name, by)));
+        let may_repeat = !self.fails || amounts.iter().all(|by| *by <= 0);
+        let copies = if may_repeat && self.chance.below(6) == 0 { 2 } else { 1 };
+        if copies == 2 {
+            request = keyed(request, &number.to_string());
+        }
+        for node in &nodes[..copies] {
+            self.under_way.entry(*node).or_default().add(amounts);
+            self.open.insert(self.world.send(*node, request.clone()), (number, amounts));
+        }
+    }
+
+    fn define(&mut self, id: NodeId, number: u64) {
+        let (name, bound) = (format!("t{number}"), self.applied.added[N] as u64 + 1 + self.chance.below(8));
+        let write = json!([change("gcounter", &name, 1)]);
+        let (definition, ids) = match self.chance.below(3) {
+            0 => (define(&name, bound, ("write", write)), None),
+            1 => {
+                let on_view = json!({ "when": { "view": "n", "until": bound }, "write": write });
+                (request("PUT", &format!("/v1/triggers/{name}"), &on_view), None)
+            }
+            _ => (
+                define(&name, bound, ("call", json!({ "url": format!("https://hooks.example/{name}") }))),
+                Some(BTreeSet::new()),
+            ),
+        };
+        self.world.send(id, definition.clone());
+        self.triggers.insert(name, Trigger { bound, definition, ids });
+    }
+
+    fn strike(&mut self, id: NodeId) {
+        let fault = pick(&mut self.chance, &Fault::ALL);
+        let is_spared = id == FOUNDER && (self.floods || matches!(fault, Fault::Kill | Fault::Leave));
+        if is_spared || (fault == Fault::CutOff && !self.fails) {
+            return;
+        }
+        let most_ms =
+            if id == FOUNDER { 4_000 } else { pick(&mut self.chance, &[100, 3_000, 20_000, 2 * SHORT_RETENTION_MS]) };
+        fault.begin(&mut self.world, id);
+        self.away.insert(id, (fault, self.world.cluster.now + self.chance.below(most_ms)));
+    }
+
+    fn bring_back(&mut self, by: u64) {
+        for (id, (fault, _)) in self.away.extract_if(.., |_, (_, at)| *at <= by) {
+            fault.end(&mut self.world, id);
+        }
+    }
+
+    fn answer_call(&mut self) {
+        let cluster = &self.world.cluster;
+        let Some(at) = self.calls.iter().position(|(node, _)| cluster.node(*node).phase == Phase::Awake) else {
+            return;
+        };
+        let (node, call) = self.calls.remove(at);
+        let path = call.url.rsplit('/').next().expect("a path");
+        let outcome = match if cluster.is_stormy { self.chance.below(6) } else { 0 } {
+            0 | 1 => Ok(reply(200, "")),
+            2 => Ok(reply(503, "")),
+            3 => Ok(reply(307, &format!("https://other.example/{path}"))),
+            4 => Ok(reply(307, &format!("https://unlisted.example/{path}"))),
+            _ => Err("no answer".into()),
+        };
+        self.world.reply(node, &call, outcome);
+    }
+
+    /// Lets time pass, and judges what has happened.
+    fn pass(&mut self, ms: u64) {
+        self.world.pass(ms);
+        for (ticket, answer) in std::mem::take(&mut self.world.answers) {
+            let Some((number, amounts)) = self.open.remove(&ticket) else { continue };
+            assert!([200, 409, 503].contains(&answer.status), "{}", String::from_utf8_lossy(&answer.body));
+            if answer.status == 200 && self.numbers_applied.insert(number) {
+                self.applied.add(amounts);
+            }
+        }
+        let Sums { added, sold } = self.applied;
+        assert!(sold.iter().zip(added).all(|(sold, added)| *sold <= added), "{sold:?} were sold of {added:?}");
+        for (node, call) in self.world.calls.drain(..) {
+            let name =
+                ["https://hooks.example/", "https://other.example/"].iter().find_map(|it| call.url.strip_prefix(it));
+            let Trigger { bound, ids, .. } = self.triggers.get_mut(name.expect("an allowed host")).expect("a trigger");
+            assert!(*bound <= added[N] as u64, "{} is called at {}", call.url, added[N]);
+            ids.as_mut().expect("it calls").extend(header_of(&call, "idempotency-key").map(str::to_owned));
+            self.calls.push((node, call));
+        }
+        for node in self.world.cluster.in_phase(Phase::Awake) {
+            for (name, _) in self.triggers.iter().filter(|(_, trigger)| trigger.bound > added[N] as u64) {
+                assert_eq!(self.world.count(node, name), 0, "{name} has fired at {}", added[N]);
+            }
+            let is_idle = self.under_way.contains_key(&node) && self.world.held.values().all(|held| held.node != node);
+            if is_idle {
+                let status = self.world.read(node, "/v1/status");
+                if status["unsettled"] == 0 && status["complete"] == true {
+                    self.under_way.remove(&node);
+                }
+            }
+        }
+    }
+
+    /// All stock that is not locked can be sold, and no more is locked or lost than the dead had under way. Gives what is locked.
+    fn sell_out(&mut self, at: usize) -> i64 {
+        let of_dead = self.under_way.iter().filter(|(node, _)| !self.world.cluster.node(**node).lives());
+        let (unsure, leased) = of_dead.fold((0, 0), |sums, (_, it)| (sums.0 + it.added[at], sums.1 + it.sold[at]));
+        let (name, node) = (KEYS[at].1, pick(&mut self.chance, &self.world.cluster.living()));
+        let ([value, locked], left) = (self.world.stock(node, name), self.applied.added[at] - self.applied.sold[at]);
+        assert!(locked <= leased, "{locked} of {name} are locked, {leased} were under way");
+        let free = (value - locked).max(0);
+        assert!(
+            value >= left - unsure && free <= left,
+            "{name} is {value} with {locked} locked; {left} are left, {unsure} unsure"
+        );
+        self.world.write(node, batch([change("bcounter", name, -free)]));
+        let one_more = self.world.send(FOUNDER, batch([change("bcounter", name, -1)]));
+        assert_eq!(self.world.status_of(one_more), 409);
+        locked
+    }
+
+    fn fire_all(&mut self) {
+        for trigger in self.triggers.values() {
+            // Its definition may have died with a replica.
+            self.world.write(FOUNDER, trigger.definition.clone());
+        }
+        self.order(STEPS, [FOUNDER; 2], [0, 0, 1_000]);
+        let end = self.world.cluster.now + 600_000;
+        for name in self.triggers.keys().cloned().collect::<Vec<_>>() {
+            while self.world.read(FOUNDER, &format!("/v1/triggers/{name}"))["state"] != "done" {
+                assert!(self.world.cluster.now < end, "{name} is never done");
+                (0..self.calls.len()).for_each(|_| self.answer_call());
+                self.pass(1_000);
+            }
+        }
+        self.pass(OVER_MS);
+        for (name, Trigger { ids, .. }) in &self.triggers {
+            let times = ids.as_ref().map_or_else(|| self.world.count(FOUNDER, name), |ids| ids.len() as u64);
+            assert_eq!(times, 1, "{name} has {ids:?}");
+        }
+    }
+
+    /// Gives how much was sold, how much stays locked, how many writers were folded, and how many frames inboxes dropped.
+    fn run(mut self) -> [u64; 4] {
+        self.world.cluster.is_stormy = true;
+        (0..STEPS).for_each(|number| self.step(number));
+        self.world.cluster.is_stormy = false;
+        self.world.cluster.plan.quieten();
+        self.bring_back(u64::MAX);
+        self.pass(2 * OVER_MS);
+        self.fire_all();
+        agree(&mut self.world.cluster);
+        let locked = self.sell_out(0) + self.sell_out(1);
+        let folded = self.world.read(FOUNDER, "/v1/status")["folding"]["folded"].as_u64().expect("a count");
+        [
+            self.applied.sold.iter().sum::<i64>() as u64,
+            locked as u64,
+            folded,
+            self.world.cluster.broker.counts().dropped,
+        ]
+    }
+}
+
+#[test]
+fn random_clusters_keep_their_bounds_and_fire_once() {
+    let (first, count) = (number("DAYFLY_FIRST_SEED").unwrap_or(0), number("DAYFLY_SEEDS").unwrap_or(200).div_ceil(6));
+    let (mut counts, mut failed) = ([0; 4], Vec::new());
+    for seed in first..first + count {
+        match std::panic::catch_unwind(|| Storm::new(seed).run()) {
+            Ok(more) => counts = std::array::from_fn(|at| counts[at] + more[at]),
+            Err(_) => failed.push(seed),
+        }
+    }
+    println!("sold, locked, folded, dropped: {counts:?}");
+    assert!(failed.is_empty(), "these seeds fail: {failed:?}");
+    assert!(count < 30 || counts.iter().all(|count| *count > 0), "something was never tried");
+}
