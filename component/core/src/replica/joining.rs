@@ -54,8 +54,11 @@ impl Replica {
     /// Joins a tally of a combiner. If some writer is unknown here, the tally is kept until repair has brought that writer.
     pub(super) fn join_tally(&mut self, tally: Tally) {
         if self.store.join_tally(&tally).is_some() {
-            self.recent_roots.note(self.store.root());
-        } else if tally.entry_count() + self.unread.iter().map(Tally::entry_count).sum::<usize>() <= UNREAD_MAX {
+            return self.recent_roots.note(self.store.root());
+        }
+        // It may have the decrement of a lease that is gone.
+        self.inbox_check.doubt();
+        if tally.entry_count() + self.unread.iter().map(Tally::entry_count).sum::<usize>() <= UNREAD_MAX {
             self.unread.push(tally);
         }
     }

@@ -121,9 +121,9 @@ impl Replica {
         Err(Refusal::Leasing(number))
     }
 
-    /// A tally that waits for repair may have the decrement of a lease that is gone. A repeated increment counts twice until it is corrected.
+    /// A repeated increment counts twice until it is corrected.
     fn can_judge_rights(&self) -> bool {
-        self.can_decide() && self.unread.is_empty() && self.corrections.due.is_none()
+        self.can_decide() && self.corrections.due.is_none()
     }
 
     fn begin_claim(&mut self, needs: &[Need], turn: &mut Turn<'_>) -> Result<u64, Refusal> {

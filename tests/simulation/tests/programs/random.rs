@@ -61,6 +61,8 @@ struct Storm {
     open: BTreeMap<Ticket, (u64, Amounts)>,
     numbers_applied: BTreeSet<u64>,
     applied: Sums,
+    /// The most that `n` can show: a replica that has missed frames may count a repeated increment twice for a moment.
+    shown: u64,
     /// What each replica was asked since it last had nothing unsettled.
     under_way: BTreeMap<NodeId, Sums>,
     away: BTreeMap<NodeId, (Fault, u64)>,
@@ -101,6 +103,7 @@ impl Storm {
             open: BTreeMap::new(),
             numbers_applied: BTreeSet::new(),
             applied: Sums::default(),
+            shown: 0,
             under_way: BTreeMap::new(),
             away: BTreeMap::new(),
             triggers: BTreeMap::new(),
@@ -165,7 +168,7 @@ impl Storm {
     }
 
     fn define(&mut self, id: NodeId, number: u64) {
-        let (name, bound) = (format!("t{number}"), self.applied.added[N] as u64 + 1 + self.chance.below(8));
+        let (name, bound) = (format!("t{number}"), self.shown + 1 + self.chance.below(8));
         let write = json!([change("gcounter", &name, 1)]);
         let (definition, ids) = match self.chance.below(3) {
             0 => (define(&name, bound, ("write", write)), None),
@@ -223,6 +226,7 @@ impl Storm {
         for (ticket, answer) in std::mem::take(&mut self.world.answers) {
             let Some((number, amounts)) = self.open.remove(&ticket) else { continue };
             assert!([200, 409, 503].contains(&answer.status), "{}", String::from_utf8_lossy(&answer.body));
+            self.shown += if answer.status == 200 { amounts[N] as u64 } else { 0 };
             if answer.status == 200 && self.numbers_applied.insert(number) {
                 self.applied.add(amounts);
             }
@@ -233,13 +237,13 @@ impl Storm {
             let name =
                 ["https://hooks.example/", "https://other.example/"].iter().find_map(|it| call.url.strip_prefix(it));
             let Trigger { bound, ids, .. } = self.triggers.get_mut(name.expect("an allowed host")).expect("a trigger");
-            assert!(*bound <= added[N] as u64, "{} is called at {}", call.url, added[N]);
+            assert!(*bound <= self.shown, "{} is called at {}", call.url, self.shown);
             ids.as_mut().expect("it calls").extend(header_of(&call, "idempotency-key").map(str::to_owned));
             self.calls.push((node, call));
         }
         for node in self.world.cluster.in_phase(Phase::Awake) {
-            for (name, _) in self.triggers.iter().filter(|(_, trigger)| trigger.bound > added[N] as u64) {
-                assert_eq!(self.world.count(node, name), 0, "{name} has fired at {}", added[N]);
+            for (name, _) in self.triggers.iter().filter(|(_, trigger)| trigger.bound > self.shown) {
+                assert_eq!(self.world.count(node, name), 0, "{name} has fired at {}", self.shown);
             }
             let is_idle = self.under_way.contains_key(&node) && self.world.held.values().all(|held| held.node != node);
             if is_idle {
