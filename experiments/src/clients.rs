@@ -1,5 +1,6 @@
 //! Clients: what is asked of the cluster, when, and what follows from the answers.
 
+mod campaign;
 mod deed;
 mod template;
 mod zipf;
@@ -10,7 +11,8 @@ use std::sync::Arc;
 use dayfly_engine::Chance;
 use dayfly_engine::contract::Request;
 
-pub use self::deed::number;
+pub use self::campaign::{VIEW_PATH, stock_name};
+pub use self::deed::{number, texts};
 use self::zipf::Zipf;
 use super::moment::Moment;
 use super::platform::Target;
@@ -34,6 +36,8 @@ pub enum Then {
     LookAt,
     /// An advertisement's counter: perhaps it is taken down.
     Judge { advertisement: String },
+    /// A decrement of this bounded counter: if it succeeded, the advertisement is shown.
+    Count { stock: String },
     /// The followers of who posts: it goes to their timelines.
     Post { user: u32, deed: u64 },
 }
@@ -53,6 +57,8 @@ pub struct Clients {
     clients: Vec<Client>,
     sizes: Vec<u64>,
     zipfs: BTreeMap<usize, Zipf>,
+    /// The decrements that succeeded, by bounded counter.
+    pub sold: BTreeMap<String, u64>,
 }
 
 impl Clients {
@@ -84,7 +90,7 @@ impl Clients {
                 zipfs.insert(group, Zipf::new(retwis.users, retwis.zipf));
             }
         }
-        Self { scenario: Arc::clone(scenario), clients, sizes, zipfs }
+        Self { scenario: Arc::clone(scenario), clients, sizes, zipfs, sold: BTreeMap::new() }
     }
 
     pub fn len(&self) -> usize {
@@ -130,8 +136,8 @@ impl Clients {
     /// Of how many advertisements the counters are to be read at the end, and how often each was to be shown.
     pub fn advertised(&self) -> Option<(u32, u64)> {
         self.scenario.clients.iter().find_map(|spec| match spec.does {
-            Does::TakeDown { advertisements, shown_per_replica } => {
-                Some((advertisements, self.scenario.shown(shown_per_replica)))
+            Does::TakeDown(campaign) | Does::Contract(campaign) | Does::Stock(campaign) => {
+                Some((campaign.advertisements, self.scenario.shown(campaign.shown_per_replica)))
             }
             Does::Requests(_) | Does::Advertise { .. } | Does::ChangeMap { .. } => None,
             Does::Retwis(_) | Does::Fill { .. } => None,

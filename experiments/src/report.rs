@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::broker::Flow;
 use super::center::Center;
-use super::clients::number;
+use super::clients::{VIEW_PATH, number, stock_name, texts};
 use super::measure::{Interval, Spread};
 use super::message::Way;
 use super::published::Published;
@@ -127,9 +127,14 @@ fn looks(run: &mut Run) -> Figures {
     figures
 }
 
-/// How often each advertisement was to be shown, and how often each was, as a complete replica knew at the end.
+/// How often each advertisement was to be shown, and how often each was, as a complete replica knew at the end. A bounded
+/// counter would hide an overcount, so there the clients are asked.
 fn advertisements(run: &mut Run) -> (u64, Vec<u64>) {
     let Some((count, wanted)) = run.center.clients.advertised() else { return (0, Vec::new()) };
+    let sold = &run.center.clients.sold;
+    if !sold.is_empty() {
+        return (wanted, (0..count).map(|number| sold.get(&stock_name(number)).copied().unwrap_or(0)).collect());
+    }
     let Some(node) = run.nodes.iter_mut().find(|node| node.is_complete()) else { return (0, Vec::new()) };
     let mut shown = |advertisement| match node.inquire(&format!("/v1/data/gcounter/shown-{advertisement}")) {
         Some((200, body)) => number(&body),
@@ -138,9 +143,16 @@ fn advertisements(run: &mut Run) -> (u64, Vec<u64>) {
     (wanted, (0..count).map(&mut shown).collect())
 }
 
+/// The most advertisements that the view of some replica still offers at the end; none where there is no such view.
+fn offered(run: &mut Run) -> Option<usize> {
+    let views = run.nodes.iter_mut().filter_map(|node| node.inquire(VIEW_PATH));
+    views.filter(|(status, _)| *status == 200).map(|(_, body)| texts(&body).len()).max()
+}
+
 pub fn report(run: &mut Run, note: Option<&str>) -> anyhow::Result<Report> {
     let mut figures = looks(run);
     let (wanted, shown) = advertisements(run);
+    figures.extend(offered(run).map(|left| ("advertisements_left".to_owned(), left as f64)));
     let Center { books, broker, platform, .. } = &run.center;
     let (waiting, unacknowledged) = broker.waiting();
     let accounted = broker.tally().accounts_for(waiting + unacknowledged);
@@ -221,6 +233,7 @@ pub fn report(run: &mut Run, note: Option<&str>) -> anyhow::Result<Report> {
         "lost_reasons": books.lost_reasons,
         "wall": {
             "seconds": (run.took.as_secs_f64() * 1_000.0).round() / 1_000.0,
+            "processor_seconds": processor_seconds(),
             "threads": run.threads,
             "calls": run.nodes.iter().map(|node| node.calls).sum::<u64>(),
             "windows": run.windows.0,
@@ -248,6 +261,16 @@ pub fn report(run: &mut Run, note: Option<&str>) -> anyhow::Result<Report> {
         published: run.scenario.all_published().map_err(Wrong)?,
         rest: serde_json::from_value(rest)?,
     })
+}
+
+/// The processor time of all threads of this process, in user and kernel mode, as Linux tells it.
+fn processor_seconds() -> Option<f64> {
+    /// `USER_HZ`, which is part of the kernel's interface.
+    const TICKS_PER_SECOND: f64 = 100.0;
+    let stat = fs::read_to_string("/proc/self/stat").ok()?;
+    // The program's name, in brackets, may have spaces. `utime` and `stime` are the 12th and 13th field behind it.
+    let times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+    Some(times.map(|ticks| ticks.parse::<f64>().ok()).sum::<Option<f64>>()? / TICKS_PER_SECOND)
 }
 
 /// The most memory that this process has had, as Linux tells it. The pages of the component's data that all replicas share are

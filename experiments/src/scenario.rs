@@ -10,7 +10,7 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 pub use self::check::within;
-pub use self::clients::{Ask, At, Clients, Does, Retwis, Rhythm};
+pub use self::clients::{Ask, At, Campaign, Clients, Does, Offer, Retwis, Rhythm};
 pub use self::overlay::{Overlay, Topology};
 use super::published::{self, Published};
 use crate::Wrong;
@@ -139,7 +139,7 @@ part! {
         log_mib: u64 = 0;
         /// For how long a standing replica announces to be awake, in seconds; it renews at half.
         lease_s: f64 = 60.0, 1.0..=3_600.0;
-        /// The most memory an instance may have, in MiB; none: three times the store's bound.
+        /// The most memory an instance may have, in MiB; none: four times the store's bound.
         memory_mib: Option<u64> = None;
         /// What a call costs of virtual time, in microseconds.
         call_us: u64 = 5, 0.0..=1_000_000.0;

@@ -8,7 +8,9 @@ use crate::Wrong;
 
 pub const SHIPPED: &[(&str, &str)] = &[
     ("advertisement-10000", include_str!("../scenarios/advertisement-10000.toml")),
+    ("advertisement-bounded", include_str!("../scenarios/advertisement-bounded.toml")),
     ("advertisement-heavy", include_str!("../scenarios/advertisement-heavy.toml")),
+    ("advertisement-lasp", include_str!("../scenarios/advertisement-lasp.toml")),
     ("advertisement-server", include_str!("../scenarios/advertisement-server.toml")),
     ("bootstrap", include_str!("../scenarios/bootstrap.toml")),
     ("churn", include_str!("../scenarios/churn.toml")),

@@ -27,7 +27,7 @@ use indicatif::HumanCount;
 const OF_RUNS: &str = "runs";
 const NOTHING: &str = "–";
 /// The headings of what [`taken`] gives.
-const TAKEN: [&str; 2] = ["real time", "memory"];
+const TAKEN: [&str; 2] = ["processor time", "memory"];
 
 #[derive(Debug, Args)]
 pub struct TablesArgs {
@@ -55,6 +55,10 @@ pub struct TablesArgs {
     #[arg(long, conflicts_with_all = ["only", "large"])]
     no_run: bool,
 
+    /// On how many threads each run is; one takes the least processor time [default: as many as there are processors]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
+    threads: Option<u16>,
+
     /// What is to stand beside what is run now, such as the commit
     #[arg(long, value_name = "TEXT")]
     note: Option<String>,
@@ -79,7 +83,7 @@ pub fn tables(args: &TablesArgs, component: &'static [u8]) -> anyhow::Result<Exi
             continue;
         }
         eprintln!("dayfly: experiment run {}", run.line);
-        if !shelf.make(run, args.note.as_deref())? || stop.load(Ordering::Relaxed) {
+        if !shelf.make(run, args.note.as_deref(), args.threads)? || stop.load(Ordering::Relaxed) {
             eprintln!("dayfly: interrupted; what was run before it stands in the document");
             return Ok(ExitCode::from(130));
         }
@@ -185,7 +189,7 @@ fn of_several(table: &Table, reports: &Reports) -> (Vec<String>, Vec<Row>) {
     };
     let mut rows: Vec<Row> = table.runs.iter().map(row).collect();
     if let Some(towards) = table.towards {
-        let columns: Vec<&str> = table.figures.iter().map(String::as_str).chain([REAL_TIME, MEMORY]).collect();
+        let columns: Vec<&str> = table.figures.iter().map(String::as_str).chain([PROCESSOR_TIME, MEMORY]).collect();
         let measured = |size: u32| {
             let mut of_size = table.runs.iter().filter(|run| run.replicas == size);
             let report = of_size.find_map(|run| reports.get(run.line.as_str()))?;
@@ -202,7 +206,7 @@ fn section_of_runs(list: &List, reports: &Reports) -> Section {
         "`dayfly experiment run` …",
         "replicas",
         "virtual time",
-        "real time",
+        "processor time",
         "threads",
         "memory",
         "of",
@@ -235,12 +239,13 @@ fn section_of_runs(list: &List, reports: &Reports) -> Section {
     }
 }
 
-/// Where a report tells how long it took, and how much memory the program had at most.
-const REAL_TIME: &str = "wall.seconds";
+/// Where a report tells its processor time, which depends little on what else the machine does, and how much memory the
+/// program had at most.
+const PROCESSOR_TIME: &str = "wall.processor_seconds";
 const MEMORY: &str = "wall.memory_peak_bytes";
 
 fn taken(report: Option<&Report>) -> [Cell; 2] {
-    [REAL_TIME, MEMORY].map(|figure| Cell::Ours(report.map(|report| figure_of(report, figure))))
+    [PROCESSOR_TIME, MEMORY].map(|figure| Cell::Ours(report.map(|report| figure_of(report, figure))))
 }
 
 /// A figure's value by its name, or by a path into the report, such as `platform.killed`.
@@ -258,7 +263,7 @@ fn figure_of(report: &Report, figure: &str) -> String {
 }
 
 fn told(figure: &str, value: f64) -> String {
-    let unit = if figure == REAL_TIME { Unit::Seconds } else { Unit::of(figure) };
+    let unit = if figure.ends_with("seconds") { Unit::Seconds } else { Unit::of(figure) };
     unit.told(value)
 }
 

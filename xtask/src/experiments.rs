@@ -24,6 +24,9 @@ pub struct Choice {
     /// The large ones, too: up to 10,001 replicas, which take gigabytes and a long time.
     #[arg(long)]
     large: bool,
+    /// On how many threads each run is; one takes the least processor time [default: as many as there are processors].
+    #[arg(long, value_name = "N")]
+    threads: Option<u16>,
     /// Where to keep the reports [default: target/experiments].
     #[arg(long, value_name = "DIR")]
     out: Option<OsString>,
@@ -36,6 +39,7 @@ pub fn arguments(workspace: &Workspace, choice: &Choice) -> Result<Vec<OsString>
     arguments.extend(["--document".into(), workspace.root.join(DOCUMENT).into(), "--reports".into(), reports]);
     arguments.extend(commit(&workspace.root)?.into_iter().flat_map(|commit| ["--note".into(), commit.into()]));
     arguments.extend(choice.large.then(|| "--large".into()));
+    arguments.extend(choice.threads.map(|threads| format!("--threads={threads}").into()));
     arguments.extend(choice.only.iter().flat_map(|name| ["--only".into(), name.into()]));
     Ok(arguments)
 }
@@ -62,11 +66,12 @@ mod tests {
     #[test]
     fn what_is_chosen_is_handed_on() {
         let workspace = Workspace { root: "/nowhere".into(), target: "/target".into() };
-        let choice = Choice { only: vec!["gset".to_owned(), "churn".to_owned()], large: true, out: None };
+        let choice =
+            Choice { only: vec!["gset".to_owned(), "churn".to_owned()], large: true, threads: Some(1), out: None };
         let told = arguments(&workspace, &choice).expect("no repository is needed");
         let told: Vec<_> = told.iter().map(|argument| argument.to_string_lossy()).collect();
         assert_eq!(told[..3], ["experiment", "tables", "/nowhere/experiments/tables.toml"]);
         assert_eq!(told[3..7], ["--document", "/nowhere/docs/experiments.md", "--reports", "/target/experiments"]);
-        assert_eq!(told[7..], ["--large", "--only", "gset", "--only", "churn"]);
+        assert_eq!(told[7..], ["--large", "--threads=1", "--only", "gset", "--only", "churn"]);
     }
 }

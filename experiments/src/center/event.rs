@@ -167,8 +167,8 @@ impl Center {
                 self.round.reach.push((at, id, Input::Watch { write, token: Arc::clone(&token) }));
             }
         }
-        let found = answer.status == 200;
-        let more = self.clients.follow_up(client, then, found, &answer.body, now);
+        let succeeded = (200..300).contains(&answer.status);
+        let more = self.clients.follow_up(client, then, succeeded, &answer.body, now);
         more.into_iter().for_each(|wanted| self.ask(wanted, now));
     }
 

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 
 use super::template::Filling;
 use super::zipf::Zipf;
-use super::{Client, Clients, Then, Wanted};
+use super::{Client, Clients, Then, VIEW_PATH, Wanted, campaign};
 use crate::moment::Moment;
-use crate::scenario::{Ask, Does, Retwis};
+use crate::scenario::{Ask, Campaign, Does, Offer, Retwis};
 
 /// So many timelines at most are written by one request: all of a batch has to fit one frame.
 const TIMELINES_MAX: usize = 400;
@@ -23,10 +23,19 @@ impl Clients {
         let size = self.sizes[self.clients[index].group];
         let client = &mut self.clients[index];
         let wanted = |request, then| vec![Wanted { client: index, request, then }];
+        let set_up = |requests: fn(u32, u64) -> Vec<Request>, campaign: &Campaign| {
+            let requests = requests(campaign.advertisements, self.scenario.shown(campaign.shown_per_replica));
+            requests.into_iter().flat_map(|request| wanted(request, Then::Nothing)).collect()
+        };
         let wanted = match &self.scenario.clients[client.group].does {
             Does::Requests(asks) => wanted(plain(asks, client), Then::Nothing),
-            Does::Advertise { .. } => wanted(read("orset", "advertisements"), Then::Show),
-            Does::TakeDown { .. } => wanted(read("orset", "advertisements"), Then::LookAt),
+            Does::Advertise { by: Offer::Set, .. } => wanted(read("orset", "advertisements"), Then::Show),
+            Does::Advertise { by: Offer::Contracts | Offer::Stocks, .. } => {
+                wanted(crate::node::get(VIEW_PATH), Then::Show)
+            }
+            Does::TakeDown(_) => wanted(read("orset", "advertisements"), Then::LookAt),
+            Does::Contract(it) => set_up(campaign::contracts, it),
+            Does::Stock(it) => set_up(campaign::stocks, it),
             Does::ChangeMap { keys, percent } => {
                 let request = change_map(client, size, *keys, *percent);
                 request.map_or_else(Vec::new, |request| wanted(request, Then::Nothing))
@@ -46,19 +55,27 @@ impl Clients {
     }
 
     /// What a client asks for next, once it has an answer with such a body. What was not found is empty.
-    pub fn follow_up(&mut self, client: usize, then: Then, found: bool, body: &[u8], now: Moment) -> Vec<Wanted> {
+    pub fn follow_up(&mut self, client: usize, then: Then, succeeded: bool, body: &[u8], now: Moment) -> Vec<Wanted> {
         let index = client;
         let group = self.clients[index].group;
         let client = &mut self.clients[index];
         let does = &self.scenario.clients[group].does;
-        let texts = || if found { texts(body) } else { Vec::new() };
+        let texts = || if succeeded { texts(body) } else { Vec::new() };
         let wanted = |request| Wanted { client: index, request, then: Then::Nothing };
         match then {
             Then::Nothing => Vec::new(),
             Then::Show => {
                 let left = texts();
                 let Some(chosen) = pick(&left, &mut client.chance) else { return Vec::new() };
+                if let Does::Advertise { by: Offer::Stocks, .. } = does {
+                    let request = write("bcounter", chosen, &json!({ "decrement": 1 }));
+                    return vec![Wanted { client: index, request, then: Then::Count { stock: chosen.clone() } }];
+                }
                 vec![wanted(write("gcounter", &format!("shown-{chosen}"), &json!({ "increment": 1 })))]
+            }
+            Then::Count { stock } => {
+                *self.sold.entry(stock).or_default() += u64::from(succeeded);
+                Vec::new()
             }
             Then::LookAt => {
                 let judge = |advertisement: String| Wanted {
@@ -69,9 +86,9 @@ impl Clients {
                 texts().into_iter().map(judge).collect()
             }
             Then::Judge { advertisement } => {
-                let count = if found { number(body) } else { 0 };
-                let Does::TakeDown { shown_per_replica, .. } = does else { return Vec::new() };
-                if count < self.scenario.shown(*shown_per_replica) {
+                let count = if succeeded { number(body) } else { 0 };
+                let Does::TakeDown(campaign) = does else { return Vec::new() };
+                if count < self.scenario.shown(campaign.shown_per_replica) {
                     return Vec::new();
                 }
                 vec![wanted(write("orset", "advertisements", &json!({ "remove": [advertisement] })))]
@@ -105,7 +122,7 @@ fn write(kind: &str, key: &str, operation: &Value) -> Request {
     }
 }
 
-fn batch(operations: &[Value]) -> Request {
+pub(super) fn batch(operations: &[Value]) -> Request {
     Request {
         method: "POST".to_owned(),
         path: "/v1/batch".to_owned(),
@@ -131,8 +148,8 @@ struct OfNumber {
     value: u64,
 }
 
-/// The texts in a set. An answer of another form has none: the component answers as its API says.
-fn texts(body: &[u8]) -> Vec<String> {
+/// The texts in a set or a view. An answer of another form has none: the component answers as its API says.
+pub fn texts(body: &[u8]) -> Vec<String> {
     serde_json::from_slice(body).map_or_else(|_| Vec::new(), |OfTexts { value }| value)
 }
 

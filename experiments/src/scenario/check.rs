@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::{Clients, Does, LATENCY_MS, Scenario};
+use super::{Campaign, Clients, Does, LATENCY_MS, Scenario};
 use crate::published;
 
 /// The most replicas: each takes address space and memory.
@@ -42,6 +42,11 @@ fn named(key: &str, text: &str) -> Result<(), String> {
     let well = (1..=32).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
     well.then_some(()).ok_or_else(|| format!("{key} is {text:?}; it must be 1 to 32 characters of a-z, 0-9, -"))
+}
+
+fn check_campaign(deed: &str, campaign: &Campaign) -> Result<(), String> {
+    within(&format!("does.{deed}: advertisements"), campaign.advertisements, 1.0..=1_000.0)?;
+    within(&format!("does.{deed}: shown_per_replica"), campaign.shown_per_replica, 0.001..=1e9)
 }
 
 impl Scenario {
@@ -125,7 +130,7 @@ impl Scenario {
     }
 
     pub fn memory_mib(&self) -> u64 {
-        self.replica.memory_mib.unwrap_or(3 * self.replica.store_mib)
+        self.replica.memory_mib.unwrap_or(4 * self.replica.store_mib)
     }
 
     /// How many instances there may be at once: replicas, what replaces them while they end, and some that count
@@ -186,13 +191,12 @@ impl Scenario {
                 within("does.requests, in number,", asks.len(), 1.0..=1_000.0)?;
                 asks.iter().try_for_each(|ask| within("does.requests: weight", ask.weight, 0.000_001..=1e9))
             }
-            Does::Advertise { advertisements } => {
+            Does::Advertise { advertisements, .. } => {
                 within("does.advertise: advertisements", *advertisements, 1.0..=1_000.0)
             }
-            Does::TakeDown { advertisements, shown_per_replica } => {
-                within("does.take-down: advertisements", *advertisements, 1.0..=1_000.0)?;
-                within("does.take-down: shown_per_replica", *shown_per_replica, 0.001..=1e9)
-            }
+            Does::TakeDown(campaign) => check_campaign("take-down", campaign),
+            Does::Contract(campaign) => check_campaign("contract", campaign),
+            Does::Stock(campaign) => check_campaign("stock", campaign),
             Does::ChangeMap { keys, percent } => {
                 within("does.change-map: keys", *keys, 1.0..=1_000_000.0)?;
                 within("does.change-map: percent", *percent, 0.001..=100.0)
@@ -227,7 +231,7 @@ mod tests {
     #[test]
     fn the_least_file_has_defaults_for_the_rest() {
         let scenario = Scenario::read(LEAST).expect("it is well");
-        assert_eq!((scenario.replicas(), scenario.total_s(), scenario.memory_mib()), (2, 10.0, 192));
+        assert_eq!((scenario.replicas(), scenario.total_s(), scenario.memory_mib()), (2, 10.0, 256));
         assert_eq!(scenario.places[0].zone, "a");
         let again = toml::to_string(&scenario).expect("it is TOML");
         assert_eq!(Scenario::read(&again).expect("it is well"), scenario);

@@ -54,17 +54,20 @@ pub struct Clients {
 pub enum Does {
     /// One of these requests, by weight.
     Requests(Vec<Ask>),
-    /// Shows one of the advertisements that are left (an `orset`), and counts that (a `gcounter` each).
+    /// Shows one of the advertisements that are left, and counts that.
     Advertise {
         /// How many there are: the set `advertisements` holds the numbers below as texts.
         advertisements: u32,
+        #[serde(default)]
+        by: Offer,
     },
     /// Looks at the counters of the advertisements that are left, and takes down those that were shown often enough.
-    TakeDown {
-        advertisements: u32,
-        /// How often each is to be shown, for each replica that there is to be.
-        shown_per_replica: f64,
-    },
+    TakeDown(Campaign),
+    /// Adds a contract for each advertisement, and a trigger that withdraws it at its bound. Defines the view that joins
+    /// advertisements and contracts.
+    Contract(Campaign),
+    /// Fills a `bcounter` for each advertisement with its showings. Defines the view of those that have some left.
+    Stock(Campaign),
     /// Changes so many of the client's own keys of a map (each a `maxregister`): in all as many keys, split evenly.
     ChangeMap {
         /// How many keys all clients have together.
@@ -79,6 +82,28 @@ pub enum Does {
         bytes: u32,
         batch: u32,
     },
+}
+
+/// Where a client finds the advertisements that are left, and how it counts a showing.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, PartialEq, Eq)]
+#[serde(rename_all = "kebab-case")]
+pub enum Offer {
+    /// In an `orset`; it increments a `gcounter`.
+    #[default]
+    Set,
+    /// In the view of [`Does::Contract`]; it increments a `gcounter`.
+    Contracts,
+    /// In the view of [`Does::Stock`]; it decrements a `bcounter`, and shows nothing if that is refused.
+    Stocks,
+}
+
+/// Advertisements with their bounds.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize, PartialEq)]
+#[serde(deny_unknown_fields)]
+pub struct Campaign {
+    pub advertisements: u32,
+    /// How often each is to be shown, for each replica that there is to be.
+    pub shown_per_replica: f64,
 }
 
 /// A request of data: what HTTP would carry.

@@ -43,11 +43,12 @@ impl Shelf {
     ///
     /// # Errors
     /// The run failed. It has said why.
-    pub fn make(&self, run: &Run, note: Option<&str>) -> anyhow::Result<bool> {
+    pub fn make(&self, run: &Run, note: Option<&str>, threads: Option<u16>) -> anyhow::Result<bool> {
         let (path, part) = (self.path(run), self.path(run).with_added_extension("part"));
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["experiment", "run"]).args(run.line.split_whitespace()).arg("--out").arg(&part);
         command.args(note.into_iter().flat_map(|note| ["--note", note]));
+        command.args(threads.map(|threads| format!("--threads={threads}")));
         let status = command.stdin(Stdio::null()).stdout(Stdio::null()).status()?;
         match status.code() {
             Some(0) => {}

@@ -17,7 +17,7 @@ fn own_list() -> List {
 fn report(figures: serde_json::Value) -> Report {
     let report = json!({
         "schema": 1, "component": "0123456789abcdef", "trace": "t", "scenario": {}, "figures": figures,
-        "wall": { "seconds": 61.5, "threads": 2, "memory_peak_bytes": 2_000_000, "note": "of yesterday" },
+        "wall": { "processor_seconds": 61.5, "threads": 2, "memory_peak_bytes": 2_000_000, "note": "of yesterday" },
         "platform": { "killed": 3 },
     });
     serde_json::from_value(report).expect("a report")

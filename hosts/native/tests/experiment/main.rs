@@ -1,5 +1,6 @@
 //! `dayfly experiment`, run as its users run it: real replicas, a modelled world.
 
+mod advertisements;
 mod counts;
 mod month;
 mod page;

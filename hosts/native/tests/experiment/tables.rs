@@ -91,7 +91,7 @@ fn what_has_no_report_is_run_and_shown_and_what_has_one_is_not() {
     let beside = "| `gset --seconds 5 --replicas 15` | tree, delta+BP+RR | 21,000 |";
     assert_eq!(row(&text, beside), format!("{beside} not run | – | – | – |"));
 
-    let only = ["--only", "gset --seconds 5 --replicas 3", "--note", "of today"];
+    let only = ["--only", "gset --seconds 5 --replicas 3", "--note", "of today", "--threads", "1"];
     let (text, told) = written(&list, &document, &reports, &only);
     assert!(
         told.contains("dayfly: experiment run gset --seconds 5 --replicas 3\n") && !told.contains("replicas 6"),
@@ -100,6 +100,8 @@ fn what_has_no_report_is_run_and_shown_and_what_has_one_is_not() {
     let report =
         fs::read_to_string(Path::new(&reports).join("gset_--seconds_5_--replicas_3.json")).expect("it is kept");
     let report: Value = serde_json::from_str(&report).expect("JSON");
+    let wall = &report["wall"];
+    assert!(wall["threads"] == 1 && wall["processor_seconds"].as_f64() > Some(0.0), "{wall}");
     let bytes = report["figures"]["delivered_bytes"].as_f64().expect("a number");
     assert!((1e3..1e6).contains(&bytes), "{bytes}");
     let of_three = row(&text, three).to_owned();

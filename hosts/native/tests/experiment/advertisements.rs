@@ -1,0 +1,41 @@
+//! The advertisement counter with a view and triggers, and with bounded counters.
+
+use serde_json::Value;
+
+use crate::{file, printed, report};
+
+/// Each of the ten advertisements is to be shown 15 times for each of the nine replicas.
+const WANTED: u64 = 135;
+
+/// A small run whose clients are so fast that they compete for the last showings, and ask for more than there are.
+fn rushed(name: &str) -> Value {
+    let scenario = printed(&["show", name]).replace("every_ms = 10000", "every_ms = 4");
+    report(&[&file(&format!("{name}.toml"), &scenario), "--replicas", "9", "--seconds", "4"])
+}
+
+fn shown(report: &Value) -> Vec<u64> {
+    let advertisements = report["advertisements"].as_array().expect("an array");
+    assert!(advertisements.len() == 10 && advertisements.iter().all(|it| it["wanted"] == WANTED), "{advertisements:?}");
+    advertisements.iter().map(|it| it["shown"].as_u64().expect("a number")).collect()
+}
+
+#[test]
+fn triggers_withdraw_every_advertisement_at_its_bound() {
+    let report = rushed("advertisement-lasp");
+    let shown = shown(&report);
+    // Clients would show each 800 times if nothing were withdrawn.
+    assert!(shown.iter().all(|shown| (WANTED..2 * WANTED).contains(shown)), "{shown:?}");
+    // The two without a contract are still in the set, and not in the view.
+    assert_eq!(report["figures"]["advertisements_left"], 0.0);
+    assert!(report["figures"]["overcount"].as_f64() > Some(0.0), "the clients are too slow to compete: {shown:?}");
+}
+
+#[test]
+fn with_bounded_counters_every_advertisement_is_shown_exactly_as_often_as_wanted() {
+    let report = rushed("advertisement-bounded");
+    assert_eq!(shown(&report), [WANTED; 10]);
+    assert_eq!(report["figures"]["overcount"], 0.0);
+    assert_eq!(report["figures"]["advertisements_left"], 0.0);
+    let viewers = &report["requests"]["viewers"];
+    assert!(viewers["refused"]["409"].as_u64() > Some(0), "the clients are too slow to compete: {viewers}");
+}
