@@ -32,6 +32,8 @@ use client::Failure;
 use client::data::{DeleteArgs, GetArgs, UpdateArgs};
 use client::listing::{KeysArgs, MembersArgs};
 use client::status::StatusArgs;
+use client::trigger::TriggerArgs;
+use client::view::ViewArgs;
 use client::watch::WatchArgs;
 use conformance::ConformanceArgs;
 use dayfly_experiments::{ExperimentArgs, Wrong};
@@ -58,6 +60,7 @@ Examples:
   dayfly get orset tags --json                   the same as JSON
   dayfly watch orset tags                        the same again whenever it changes
   dayfly keys --prefix vis                       which keys there are
+  dayfly view watch leaders                      the result of a query, whenever it changes
   dayfly load operations.jsonl                   many operations from a file
   dayfly node --broker amqp://me:secret@host/    one replica of a cluster that spans machines, over RabbitMQ
   dayfly keep lambda:dayfly@eu-west-1=4          four replicas of a function on AWS Lambda, kept awake
@@ -73,7 +76,7 @@ Exit codes:
        something is wrong; `keep`: every target refused; `conformance`: a scenario failed
   2    wrong usage: nothing was sent
   3    not reachable: nothing listens at the URL, or the answer to a reading request did not come
-  4    no such key (`get`)
+  4    no such key, view or trigger (`get`)
   5    in doubt: a write was sent and its outcome is not known, or it is applied but not confirmed yet
   6    another replica took the name (`node`)
   130  interrupted (`load`, `experiment`, `conformance`), or ended by a second signal (`node`, `up`, `keep`)";
@@ -102,6 +105,8 @@ enum Command {
     Delete(DeleteArgs),
     Watch(WatchArgs),
     Keys(KeysArgs),
+    View(ViewArgs),
+    Trigger(TriggerArgs),
     Members(MembersArgs),
     Status(StatusArgs),
     Load(LoadArgs),
@@ -127,6 +132,8 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Delete(args) => client::data::delete(&args)?,
         Command::Watch(args) => client::watch::watch(&args)?,
         Command::Keys(args) => client::listing::keys(&args)?,
+        Command::View(args) => client::view::run(&args)?,
+        Command::Trigger(args) => client::trigger::run(&args)?,
         Command::Members(args) => client::listing::members(&args)?,
         Command::Status(args) => client::status::status(&args)?,
         Command::Precompile(args) => precompile::run(&args)?,

@@ -21,6 +21,7 @@ Examples:
   export DAYFLY_TOKEN=$(dayfly token make --may all)       for the client commands
   dayfly token make --may read,write --prefix cart/anna/ --for 15m
   dayfly token make --may watch --prefix online --for 10m  a ticket for a browser's EventSource
+  dayfly token make --may read,watch --type view           views, and not the keys behind them
   dayfly token explain
 
 Exit codes: 0 done, 1 the token is not valid (`explain`), 2 wrong usage";
@@ -68,11 +69,11 @@ struct MakeArgs {
     #[arg(value_parser = ["read", "write", "delete", "watch", "admin", "all"])]
     may: Vec<String>,
 
-    /// Only on keys whose names begin with this; repeatable
+    /// Only on keys and views whose names begin with this; repeatable
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     prefix: Vec<String>,
 
-    /// Only on keys of these types, separated by commas
+    /// Only on keys of these types, separated by commas; `view` stands for views
     #[arg(long = "type", value_name = "TYPE", value_delimiter = ',')]
     types: Option<Vec<String>>,
 

@@ -16,7 +16,7 @@ use super::{Failure, operation, path};
 
 const GET_HELP: &str = "\
 A counter, flag or register is printed as one line, a set as one element a line (an mvregister: one value a line), a
-map as JSON over several lines. A text is printed as it is, unless it holds control characters: then, and where a value
+map or pair as JSON over several lines. A text is printed as it is, unless it holds control characters: then, and where a value
 is no text, it is printed as JSON.
 
 Examples:
@@ -30,14 +30,17 @@ Exit codes: 0 done, 1 refused, 2 wrong usage, 3 not reachable, 4 no such key";
 const UPDATE_HELP: &str = "\
 Operations:
   gcounter                  increment [N]                  N is 1 if absent
-  pncounter                 increment [N], decrement [N]
+  pncounter, lexcounter     increment [N], decrement [N]
+  bcounter                  increment [N], decrement [N]   refused if it would fall below 0
+                            unlock                         frees the rights that dead replicas took along
   gset                      add VALUE…
-  orset, rwset              add VALUE…, remove VALUE…
+  orset, rwset, twopset     add VALUE…, remove VALUE…
   lwwregister, mvregister   set VALUE
   ivar                      set VALUE                      the first one stays
   maxregister, minregister  set NUMBER
   ewflag, dwflag            enable, disable
   map                       update JSON, remove FIELD…
+  pair                      fst TYPE OPERATION, snd TYPE OPERATION
   any                       the operation as JSON, in one word: '{\"add\":[\"a\",\"b\"]}'
 
 A VALUE is JSON if it parses as JSON, else text: `add 7` adds a number, `add seven` a text, `add '\"7\"'` the text 7,
@@ -52,6 +55,7 @@ Examples:
   dayfly update --text orset codes add 007
   dayfly update lwwregister greeting set 'good day'
   dayfly update map user:7 update '{\"visits\":{\"type\":\"gcounter\",\"increment\":1}}'
+  dayfly update pair rating fst gcounter increment 4
   dayfly update orset online add anna --expires-in 30
   dayfly update ewflag open enable --show-context
 
@@ -75,12 +79,18 @@ Exit codes: 0 done, 1 refused, 2 wrong usage, 3 not reachable and nothing sent, 
 pub struct GetArgs {
     #[command(flatten)]
     key: KeyArgs,
+    #[command(flatten)]
+    read: ReadArgs,
+}
 
-    /// Wait up to so long, in whole seconds, for the key to exist, or to reach --until
+/// What reads of keys and views have in common.
+#[derive(Debug, Args)]
+pub struct ReadArgs {
+    /// Wait up to so long, in whole seconds, for it to exist, or to reach --until
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=600))]
     wait: Option<u64>,
 
-    /// Be answered only once the value has reached this: a number, JSON elements of a set, or a value
+    /// Be answered only once the value has reached this: a number, a JSON array of elements or rows, or a value
     #[arg(long, value_name = "JSON")]
     until: Option<String>,
 
@@ -125,7 +135,7 @@ pub struct DeleteArgs {
 
 /// What changes have in common.
 #[derive(Debug, Args)]
-struct WriteArgs {
+pub struct WriteArgs {
     #[command(flatten)]
     print: PrintArgs,
     #[command(flatten)]
@@ -136,7 +146,8 @@ struct WriteArgs {
 
 #[derive(Debug, Args)]
 struct KeyArgs {
-    /// gcounter, pncounter, gset, orset, rwset, lwwregister, mvregister, maxregister, minregister, ewflag, dwflag, map, ivar
+    /// gcounter, pncounter, bcounter, lexcounter, gset, orset, rwset, twopset, lwwregister, mvregister, maxregister,
+    /// minregister, ivar, ewflag, dwflag, map, pair
     #[arg(value_name = "TYPE")]
     type_name: String,
 
@@ -152,9 +163,9 @@ struct PrintArgs {
     json: bool,
 }
 
-/// Reads a key. An empty one would be another path.
+/// Reads the name of a key, view or trigger. An empty one would be another path.
 pub fn key_name(text: &str) -> Result<String, String> {
-    if (1..=1024).contains(&text.len()) { Ok(text.to_owned()) } else { Err("a key has 1 to 1,024 bytes".to_owned()) }
+    if (1..=1024).contains(&text.len()) { Ok(text.to_owned()) } else { Err("a name has 1 to 1,024 bytes".to_owned()) }
 }
 
 /// The tag of a key that does not exist (wit/http-api.md).
@@ -176,17 +187,28 @@ impl KeyArgs {
 }
 
 impl WriteArgs {
-    /// Changes a key. Gives the answer, and the token of the write if that is to be printed.
+    /// Makes a change whose answer has no body. With `--json`, `done` is printed in its place.
+    pub fn change(&self, method: &'static str, path: &str, body: Option<&str>, done: &Value) -> anyhow::Result<()> {
+        let (_, context) = self.send(&Server::new(&self.ask.cluster)?, method, path, body)?;
+        let mut out = io::stdout().lock();
+        if self.print.json {
+            writeln!(out, "{}", with_context(&done.to_string(), context.as_deref()))?;
+        } else if let Some(context) = context {
+            writeln!(out, "dayfly-context: {context}")?;
+        }
+        Ok(())
+    }
+
+    /// Gives the answer, and the token of the write if that is to be printed.
     fn send(
         &self,
         server: &Server,
         method: &'static str,
-        key: &KeyArgs,
+        path: &str,
         body: Option<&str>,
     ) -> Result<(Answer, Option<String>), Failure> {
-        let (path, context, after) = (key.path(), self.context.context.as_deref(), self.ask.after.as_deref());
-        let ask = Ask { method, path: &path, body, context, after, ..Ask::default() };
-        let answer = server.ask_patiently(ask, true)?;
+        let (context, after) = (self.context.context.as_deref(), self.ask.after.as_deref());
+        let answer = server.ask_patiently(Ask { method, path, body, context, after, ..Ask::default() }, true)?;
         if let (Some(_), Err(reason)) = (body, &answer.body) {
             return Err(Failure::Unanswered(reason.clone()));
         }
@@ -197,10 +219,15 @@ impl WriteArgs {
 }
 
 pub fn get(args: &GetArgs) -> anyhow::Result<()> {
+    read(&args.key.path(), &args.read)
+}
+
+/// Prints the value of the key or view at a path.
+pub fn read(path: &str, args: &ReadArgs) -> anyhow::Result<()> {
     let wait = args.wait.map(Duration::from_secs);
     let cluster = &args.ask.cluster;
     let server = Server::new(&ClusterArgs { timeout: cluster.timeout + wait.unwrap_or_default(), ..cluster.clone() })?;
-    let path = path::with_query(&args.key.path(), &[("until", args.until.clone())]);
+    let path = path::with_query(path, &[("until", args.until.clone())]);
     let ask = Ask { method: "GET", path: &path, after: args.ask.after.as_deref(), wait, ..Ask::default() };
     let answer = match server.ask_patiently(ask, false) {
         Err(Failure::Refused(absent)) if absent.status == 404 && wait.is_some() => {
@@ -225,33 +252,29 @@ pub fn update(args: &UpdateArgs) -> anyhow::Result<()> {
         Some(seconds) => with_member(&operation, "expires_in", seconds),
         None => operation,
     };
-    let (answer, token) = args.write.send(&server, "POST", &args.key, Some(&operation))?;
+    let (answer, token) = args.write.send(&server, "POST", &args.key.path(), Some(&operation))?;
     print(&answer, args.write.print.json, token.as_deref())
 }
 
 pub fn delete(args: &DeleteArgs) -> anyhow::Result<()> {
-    let (_, context) = args.write.send(&Server::new(&args.write.ask.cluster)?, "DELETE", &args.key, None)?;
-    let mut out = io::stdout().lock();
-    if args.write.print.json {
-        let whole = serde_json::json!({"key": args.key.key, "type": args.key.type_name, "deleted": true});
-        writeln!(out, "{}", with_context(&whole.to_string(), context.as_deref()))?;
-    } else if let Some(context) = context {
-        writeln!(out, "dayfly-context: {context}")?;
-    }
-    Ok(())
+    let done = serde_json::json!({"key": args.key.key, "type": args.key.type_name, "deleted": true});
+    args.write.change("DELETE", &args.key.path(), None, &done)
 }
 
 #[derive(Deserialize)]
 struct Keyed<'a> {
-    #[serde(rename = "type", borrow)]
+    /// A view has none.
+    #[serde(rename = "type", borrow, default)]
     type_name: Cow<'a, str>,
     #[serde(borrow)]
     value: Exact<'a>,
+    /// Of a `bcounter`.
+    locked: Option<u64>,
 }
 
 fn print(answer: &Answer, json: bool, context: Option<&str>) -> anyhow::Result<()> {
     let body = answer.text()?;
-    let foreign = |_| Failure::Foreign(format!("HTTP status {}, without type and value", answer.status));
+    let foreign = |_| Failure::Foreign(format!("HTTP status {}, without a value", answer.status));
     let keyed: Keyed<'_> = serde_json::from_str(body).map_err(foreign)?;
     let mut out = io::stdout().lock();
     if json {
@@ -262,6 +285,9 @@ fn print(answer: &Answer, json: bool, context: Option<&str>) -> anyhow::Result<(
             writeln!(out, "dayfly-context: {context}")?;
         }
     }
+    if let Some(locked) = keyed.locked {
+        eprintln!("dayfly: note: {locked} of it cannot be taken: a replica leased that much, and died or stalls");
+    }
     answer.note_incomplete();
     Ok(())
 }
@@ -269,10 +295,10 @@ fn print(answer: &Answer, json: bool, context: Option<&str>) -> anyhow::Result<(
 /// Prints a value for people: what holds several values line by line, maps over several lines, all else on one.
 fn print_value(out: &mut impl Write, keyed: &Keyed<'_>) -> io::Result<()> {
     match (&*keyed.type_name, keyed.value.elements()) {
-        ("gset" | "orset" | "rwset" | "mvregister", Some(elements)) => {
+        ("gset" | "orset" | "rwset" | "twopset" | "mvregister" | "", Some(elements)) => {
             elements.iter().try_for_each(|element| writeln!(out, "{}", element.plain()))
         }
-        ("map", _) => writeln!(out, "{}", escaped(&serde_json::to_string_pretty(&keyed.value)?)),
+        ("map" | "pair", _) => writeln!(out, "{}", escaped(&serde_json::to_string_pretty(&keyed.value)?)),
         _ => writeln!(out, "{}", keyed.value.plain()),
     }
 }
@@ -295,7 +321,7 @@ mod tests {
     fn printed(type_name: &str, json: &str) -> String {
         let mut out = Vec::new();
         let value = serde_json::from_str(json).expect("JSON");
-        print_value(&mut out, &Keyed { type_name: type_name.into(), value }).expect("a vector takes all");
+        print_value(&mut out, &Keyed { type_name: type_name.into(), value, locked: None }).expect("a vector takes all");
         String::from_utf8(out).expect("UTF-8")
     }
 
@@ -309,6 +335,7 @@ mod tests {
         assert_eq!(printed("lwwregister", r#"["a", {"b": 1}]"#), "[\"a\",{\"b\":1}]\n");
         assert_eq!(printed("orset", r#"["a", 1, "x\ny", ["b"]]"#), "a\n1\n\"x\\ny\"\n[\"b\"]\n");
         assert_eq!(printed("orset", "[]"), "");
+        assert_eq!(printed("twopset", "[1,2]"), "1\n2\n");
         assert_eq!(printed("map", r#"{"n":{"gcounter":1}}"#), "{\n  \"n\": {\n    \"gcounter\": 1\n  }\n}\n");
     }
 

@@ -37,7 +37,11 @@ pub enum Failure {
 impl Failure {
     pub fn exit_code(&self) -> u8 {
         match self {
-            Self::Refused(refusal) if refusal.code.as_deref() == Some("no_such_key") => 4,
+            Self::Refused(Refusal { code: Some(code), .. })
+                if matches!(code.as_str(), "no_such_key" | "no_such_view" | "no_such_trigger") =>
+            {
+                4
+            }
             Self::Refused(_) | Self::Foreign(_) | Self::Denied(_) | Self::BrokerRefused(_) => 1,
             Self::Usage(_) => 2,
             Self::Unreachable { .. } | Self::NoAnswer { .. } | Self::NoBroker(_) => 3,

@@ -1,4 +1,4 @@
-//! `dayfly keys` and `members`: lists that come in pages.
+//! `dayfly keys`, `members`, `view list` and `trigger list`: lists that come in pages.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -88,6 +88,17 @@ pub struct MembersArgs {
     ask: AskArgs,
 }
 
+/// Of a list of views or triggers.
+#[derive(Debug, Args)]
+pub struct ListArgs {
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+
+    #[command(flatten)]
+    ask: AskArgs,
+}
+
 /// An object whose values are the text that came: no number in them is rounded.
 type Row = BTreeMap<String, Box<RawValue>>;
 
@@ -124,6 +135,15 @@ pub fn members(args: &MembersArgs) -> anyhow::Result<()> {
         let [name, state, host, region, zone] = ["name", "state", "host", "region", "zone"].map(|m| cell(row, m));
         [name, state, host, region, zone, awake_until]
     })?;
+    Ok(())
+}
+
+/// Prints all views or triggers, with a column for each of these members.
+pub fn definitions<const N: usize>(member: &'static str, columns: [&str; N], args: &ListArgs) -> anyhow::Result<()> {
+    let path = |from, _| path::with_query(&format!("/v1/{member}"), &[("after", from)]);
+    let listing = Listing { ask: &args.ask, json: args.json, member, from: None, most: u64::MAX };
+    let titles = columns.map(str::to_uppercase);
+    listing.print(path, titles.each_ref().map(String::as_str), |row| columns.map(|column| cell(row, column)))?;
     Ok(())
 }
 

@@ -4,6 +4,7 @@ pub mod access;
 pub mod arguments;
 pub mod backoff;
 pub mod data;
+pub mod definition;
 pub mod exact;
 pub mod failure;
 pub mod listing;
@@ -14,7 +15,9 @@ pub mod server;
 pub mod status;
 pub mod table;
 pub mod text;
+pub mod trigger;
 pub mod url;
+pub mod view;
 pub mod watch;
 
 pub use failure::Failure;

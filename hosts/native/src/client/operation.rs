@@ -8,8 +8,9 @@ use super::text::printable;
 
 /// The operation as a JSON object, or what is wrong with the words. The words are
 ///
-/// - `increment [N]`, `decrement [N]` (one if absent), `add V…`, `remove V…`, `set V`, `enable`, `disable`, or
+/// - `increment [N]`, `decrement [N]` (one if absent), `add V…`, `remove V…`, `set V`, `enable`, `disable`, `unlock`, or
 /// - `update JSON` for a map, or
+/// - `fst` or `snd` for a pair, with a type and its operation, or with these as JSON, or
 /// - the JSON object itself.
 ///
 /// A value is JSON if it parses as JSON, else text; with `as_text` it is always text. Numbers that could not be shown as they
@@ -58,7 +59,7 @@ pub fn parse(type_name: &str, words: &[String], as_text: bool) -> Result<String,
             [single] => Ok(format!(r#"{{"set":{}}}"#, value(single))),
             _ => Err("`set` takes one value; put a text of several words in quotes".to_owned()),
         },
-        "enable" | "disable" => match rest {
+        "enable" | "disable" | "unlock" => match rest {
             [] => Ok(format!(r#"{{"{verb}":true}}"#)),
             _ => Err(format!("`{verb}` takes no value")),
         },
@@ -67,9 +68,19 @@ pub fn parse(type_name: &str, words: &[String], as_text: bool) -> Result<String,
             _ => Err(r#"`update` takes the fields as one JSON object: '{"visits":{"type":"gcounter","increment":1}}'"#
                 .to_owned()),
         },
+        "fst" | "snd" => match rest {
+            [field] if is_json(field) => Ok(format!(r#"{{"{verb}":{field}}}"#)),
+            [type_name, words @ ..] if !words.is_empty() => {
+                let operation = parse(type_name, words, as_text)?;
+                let members = operation.trim_start().strip_prefix('{').unwrap_or_default();
+                Ok(format!(r#"{{"{verb}":{{"type":{},{members}}}"#, Value::from(type_name.as_str())))
+            }
+            _ => Err(format!("`{verb}` takes a type and its operation, such as `{verb} gcounter increment 3`")),
+        },
         "delete" => Err("to delete a key there is `dayfly delete`".to_owned()),
         other => Err(format!(
-            "there is no operation `{}`: increment, decrement, add, remove, set, enable, disable, update, or JSON",
+            "there is no operation `{}`: increment, decrement, add, remove, set, enable, disable, update, \
+             fst, snd, unlock, or JSON",
             printable(other)
         )),
     }
@@ -84,8 +95,11 @@ fn whole(word: &str) -> Option<u64> {
 
 /// The words that are numbers by JSON's grammar, and are sent as text all the same.
 pub fn numbers_as_text<'w>(type_name: &str, words: &'w [String], as_text: bool) -> Vec<&'w str> {
-    match words.split_first() {
-        Some((verb, values)) if !as_text && matches!(verb.as_str(), "add" | "set") => {
+    match words {
+        [verb, type_name, words @ ..] if matches!(verb.as_str(), "fst" | "snd") => {
+            numbers_as_text(type_name, words, as_text)
+        }
+        [verb, values @ ..] if !as_text && matches!(verb.as_str(), "add" | "set") => {
             values.iter().map(String::as_str).filter(|word| is_json(word) && is_respelt(type_name, word)).collect()
         }
         _ => Vec::new(),
@@ -101,7 +115,7 @@ fn is_respelt(type_name: &str, word: &str) -> bool {
     }
     let Ok(number) = serde_json::from_str::<Number>(word) else { return true };
     let has_forms = word.contains(['e', 'E']) || (word.contains('.') && word.ends_with('0'));
-    matches!(type_name, "gset" | "orset" | "rwset") && has_forms && number.to_string() != word
+    matches!(type_name, "gset" | "orset" | "rwset" | "twopset") && has_forms && number.to_string() != word
 }
 
 fn is_json(text: &str) -> bool {
@@ -152,6 +166,11 @@ mod tests {
                 r#"{"update":{"n":{"type":"gcounter","increment":1}}}"#,
             ),
             ("map", &["remove", "7", "true"], r#"{"remove":["7","true"]}"#),
+            ("bcounter", &["unlock"], r#"{"unlock":true}"#),
+            ("twopset", &["add", "8.10"], r#"{"add":["8.10"]}"#),
+            ("pair", &["fst", "gcounter", "increment"], r#"{"fst":{"type":"gcounter","increment":1}}"#),
+            ("pair", &["snd", "map", "remove", "7"], r#"{"snd":{"type":"map","remove":["7"]}}"#),
+            ("pair", &["snd", r#"{"type":"gset","add":[1]}"#], r#"{"snd":{"type":"gset","add":[1]}}"#),
             ("gset", &[r#" {"add": [1]}"#], r#" {"add": [1]}"#),
             ("gset", &[r#"{"add":[1],"expires_in":3}"#], r#"{"add":[1],"expires_in":3}"#),
         ];
@@ -206,6 +225,8 @@ mod tests {
             (&["set", "two", "words"], "quotes"),
             (&["enable", "true"], "no value"),
             (&["update", "n"], "one JSON object"),
+            (&["fst", "gcounter"], "a type and its operation"),
+            (&["snd", "gset", "add"], "at least one"),
             (&["delete"], "dayfly delete"),
             (&["incremnt", "1"], "no operation `incremnt`"),
             (&["{\"increment\":1", "}"], "single quotes"),

@@ -52,7 +52,7 @@ impl Refusal {
     pub fn outcome(&self) -> Outcome {
         match (self.status, self.code.as_deref()) {
             (..500, _) | (507, Some("store_full")) => Outcome::Refused,
-            (503, Some("busy" | "not_yet" | "wrong_key")) => Outcome::NotNow,
+            (503, Some("busy" | "not_yet" | "wrong_key" | "no_rights")) => Outcome::NotNow,
             (503, Some("unconfirmed")) => Outcome::Applied,
             (503, Some("no_replica")) if self.invites_retry => Outcome::NotNow,
             _ => Outcome::Unknown,
@@ -109,6 +109,8 @@ mod tests {
             (507, "store_full", "", Outcome::Refused),
             (503, "busy", "", Outcome::NotNow),
             (503, "not_yet", "", Outcome::NotNow),
+            (503, "no_rights", "", Outcome::NotNow),
+            (409, "insufficient", "", Outcome::Refused),
             (503, "no_replica", "whatever this says", Outcome::Unknown),
             (503, "unconfirmed", "", Outcome::Applied),
             (503, "what_is_new", "", Outcome::Unknown),

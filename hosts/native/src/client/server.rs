@@ -292,8 +292,8 @@ impl Server {
         Ok(BufReader::new(body.into_reader()))
     }
 
-    /// Asks until a replica answers that is able to: `busy` and `not_yet` are tried again for as long as the timeout
-    /// lasts. Refusals are failures, and so is silence; `changes` says whether that leaves a doubt.
+    /// Asks until a replica answers that is able to: `busy`, `no_rights` and `not_yet` are tried again for as long as the
+    /// timeout lasts. Refusals are failures, and so is silence; `changes` says whether that leaves a doubt.
     pub fn ask_patiently(&self, ask: Ask<'_>, changes: bool) -> Result<Answer, Failure> {
         let mut backoff = Backoff::until(Instant::now() + self.timeout);
         let waits_until = ask.wait.map(|wait| Instant::now() + wait);
@@ -301,7 +301,7 @@ impl Server {
             let answer = self.ask(ask).map_err(|silence| silence.failure(&self.base, changes))?;
             let Some(refusal) = answer.refusal() else { return Ok(answer) };
             let passing = match refusal.code.as_deref() {
-                Some("busy") => true,
+                Some("busy" | "no_rights") => true,
                 // It has waited for as long as it was told.
                 Some("not_yet") => waits_until.is_none_or(|until| Instant::now() < until),
                 _ => false,

@@ -40,6 +40,13 @@ pub struct WatchArgs {
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
 
+    #[command(flatten)]
+    follow: FollowArgs,
+}
+
+/// What watches of keys and views have in common.
+#[derive(Debug, Args)]
+pub struct FollowArgs {
     /// End after so many lines
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
@@ -57,7 +64,7 @@ const TIMEOUTS: u32 = 6;
 /// After a stream has ended, so long until the next.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// What an answer says of one key.
+/// What an answer says of one key or view. A page of keys has no value, and is printed whole.
 #[derive(Deserialize)]
 struct Keyed<'a> {
     #[serde(borrow)]
@@ -65,15 +72,20 @@ struct Keyed<'a> {
 }
 
 pub fn watch(args: &WatchArgs) -> anyhow::Result<()> {
-    let server = Server::new(&args.cluster)?;
     let path = match (&args.type_name, &args.key) {
         (Some(type_name), Some(key)) => path::data(type_name, key),
         _ => path::with_query("/v1/data", &[("prefix", args.prefix.clone()), ("limit", Some("1000".to_owned()))]),
     };
+    follow(&path, &args.follow)
+}
+
+/// Prints what is at a path whenever it changes.
+pub fn follow(path: &str, args: &FollowArgs) -> anyhow::Result<()> {
+    let server = Server::new(&args.cluster)?;
     let mut left = args.count.unwrap_or(u64::MAX);
     let (mut last, mut away_since) = (None, None);
     loop {
-        let stream = match server.follow(&path, last.as_deref()) {
+        let stream = match server.follow(path, last.as_deref()) {
             Ok(stream) => stream,
             // It has been answered before, so it may be again.
             Err(failure) if last.is_some() && passes(&failure) => {
@@ -93,7 +105,7 @@ pub fn watch(args: &WatchArgs) -> anyhow::Result<()> {
         // A stream that breaks off is gone on with.
         for line in stream.lines().map_while(Result::ok) {
             let Some(event) = events.take(&line) else { continue };
-            print(&event.data, args.json || args.prefix.is_some())?;
+            print(&event.data, args.json)?;
             last = event.id;
             left -= 1;
             if left == 0 {

@@ -38,10 +38,10 @@ When something fails:
   does so. Its lines are told and count as not confirmed; lines after it do not wait for them.
   If the connection breaks, or the replica is lost, after a batch was sent, it may have been applied or not, as a
   whole. If it holds nothing but `set` of lwwregisters, maxregisters and minregisters, `add` to gsets, `remove` from
-  orsets and maps, and `delete`, it is sent again: twice is as good as once (only, a later `delete` of the same key may
-  miss what the lost replica wrote, if that still arrives). Else the run ends and says which lines are in doubt. With
-  --retry-ambiguous they are sent again all the same: counters may then count twice, and what later lines take back may
-  stay.
+  orsets and maps, operations of twopsets, and `delete`, it is sent again: twice is as good as once (only, a later
+  `delete` of the same key may miss what the lost replica wrote, if that still arrives). Else the run ends and says which
+  lines are in doubt. With --retry-ambiguous they are sent again all the same: counters may then count twice, and what
+  later lines take back may stay.
   At the end a complete replica is looked for that has all that was written, for --retry seconds. If there is none, as
   when all complete replicas were killed at once, the run says which lines are not certain: part of what they wrote may be
   lost.

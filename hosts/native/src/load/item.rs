@@ -75,6 +75,7 @@ fn repeatable(type_name: &str, operation: &str) -> bool {
     matches!(
         (type_name, operation),
         ("gset", "add")
+            | ("twopset", "add" | "remove")
             | ("orset" | "map", "remove")
             | ("lwwregister" | "maxregister" | "minregister", "set")
             | (_, "delete")
@@ -144,6 +145,8 @@ mod tests {
             (r#"{"type":"orset","key":"k","remove":[1]}"#, true),
             (r#"{"type":"gcounter","key":"k","delete":true}"#, true),
             (r#"{"type":"gcounter","key":"k","increment":1}"#, false),
+            (r#"{"type":"twopset","key":"k","add":[1]}"#, true),
+            (r#"{"type":"bcounter","key":"k","decrement":1}"#, false),
             (r#"{"type":"orset","key":"k","add":[1]}"#, false),
             (r#"{"type":"rwset","key":"k","remove":[1]}"#, false),
             (r#"{"type":"mvregister","key":"k","set":1}"#, false),

@@ -56,6 +56,8 @@ pub fn judge(result: Result<Answer, Silence>, operations: usize, marked: bool) -
         Outcome::Refused => match (refusal.status, refusal.code.as_deref(), refusal.operation()) {
             (413, Some("batch_too_large" | "body_too_large"), _) => halve(reason, true),
             (400, Some("bad_context"), _) => Verdict::TokenRefused,
+            // Increments of the same batch do not cover a decrement; those of an earlier batch do.
+            (409, Some("insufficient"), _) => halve(reason, false),
             (400 | 409 | 413 | 422, Some(_), Some(index)) if index < operations => {
                 Verdict::BadOperation { index, reason }
             }
@@ -99,6 +101,8 @@ mod tests {
             judged(413, "batch_too_large", "operation 1: no"),
             Verdict::Halve { reason: reason("no", "batch_too_large"), too_large: true }
         );
+        assert!(matches!(judged(409, "insufficient", "operation 1: no"), Verdict::Halve { too_large: false, .. }));
+        assert!(matches!(judged(503, "no_rights", "x"), Verdict::NotNow { .. }));
         assert_eq!(judged(400, "bad_context", "full"), Verdict::TokenRefused);
         assert!(matches!(judged(404, "no_such_path", "x"), Verdict::Halt(_)));
         assert!(matches!(judged(507, "store_full", "operation 0: x"), Verdict::Halt(_)));

@@ -88,6 +88,9 @@ fn wrong_usage_is_told_before_anything_is_sent() {
     run(&url, &["get", "gcounter", ""]).failed(2, &["1 to 1,024 bytes"]);
     run(&url, &["get", "gcounter", "n", "--timeout", "0"]).failed(2, &["0.1 to 3600"]);
     run(&url, &["get", "gcounter", "n", "--after", "a\nb"]).failed(2, &["expected a token"]);
+    run(&url, &["view", "define", "v", "{"]).failed(2, &["no JSON object: EOF"]);
+    run(&url, &["trigger", "define", "t", "[]"]).failed(2, &["no JSON object"]);
+    run(&url, &["trigger", "get", ""]).failed(2, &["1 to 1,024 bytes"]);
     run("ftp://127.0.0.1:1", &["status"]).failed(2, &["http:// or https://"]);
     run("127.0.0.1:8080", &["status"]).failed(2, &["begins with http://"]);
     run("http://", &["status"]).failed(2, &["--url http://"]);
@@ -140,6 +143,14 @@ fn a_busy_cluster_is_asked_again_within_the_timeout() {
     cluster.fail([Fault::Busy; 100]);
     run(&url, &["update", "gcounter", "n", "increment", "--timeout", "1"]).failed(1, &["busy"]);
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(1)));
+}
+
+#[test]
+fn a_decrement_waits_for_rights_and_not_for_stock() {
+    let cluster = Cluster::start();
+    cluster.fail([Fault::NoRights, Fault::Insufficient]);
+    run(&cluster.url(), &["update", "bcounter", "n", "decrement"]).failed(1, &["insufficient"]);
+    assert_eq!(cluster.inside().seen.len(), 2);
 }
 
 #[test]
@@ -231,8 +242,8 @@ fn what_is_not_dayfly_is_told() {
 
 #[test]
 fn the_help_tells_the_exit_codes_and_gives_examples() {
-    for args in [&["--help"][..], &["load", "--help"], &["update", "--help"], &["get", "--help"], &["keys", "--help"]] {
-        let help = run("http://127.0.0.1:1", args).ok();
+    for command in ["--help", "load", "update", "get", "keys", "view", "trigger"] {
+        let help = run("http://127.0.0.1:1", &[command, "--help"]).ok();
         assert!(help.contains("Examples:") && help.contains("Exit codes:"), "{help}");
     }
 }

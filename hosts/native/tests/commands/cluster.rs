@@ -20,6 +20,10 @@ pub enum Fault {
     None,
     /// 503 `busy`.
     Busy,
+    /// 503 `no_rights`.
+    NoRights,
+    /// 409 `insufficient`.
+    Insufficient,
     /// 503 `not_yet`.
     NotYet,
     /// 503 `no_replica`: nobody is awake.
@@ -173,6 +177,8 @@ async fn answer(State(cluster): State<Cluster>, request: Request) -> Response {
     let mut inside = cluster.inside();
     let result = match fault {
         Fault::Busy => refuse(503, "busy", "the broker does not keep up"),
+        Fault::NoRights => refuse(503, "no_rights", "others hold the last rights"),
+        Fault::Insufficient => refuse(409, "insufficient", "it has 0"),
         Fault::NotYet => refuse(503, "not_yet", "this replica has not seen that much"),
         Fault::Nobody => refuse(503, "no_replica", "nobody is awake"),
         Fault::LostBefore => refuse(503, "no_replica", LOST),

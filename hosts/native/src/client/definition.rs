@@ -1,0 +1,62 @@
+//! What the commands for views and triggers share: a name, and a definition in JSON.
+
+use std::io;
+
+use clap::Args;
+use serde_json::json;
+
+use super::data::{WriteArgs, key_name};
+use super::exact::Members;
+use super::{Failure, path};
+
+#[derive(Debug, Args)]
+pub struct Named {
+    /// Its name, 1 to 1,024 bytes of any text
+    #[arg(value_parser = key_name)]
+    name: String,
+}
+
+#[derive(Debug, Args)]
+pub struct DefineArgs {
+    #[command(flatten)]
+    named: Named,
+
+    /// The definition, a JSON object; `-` reads it from standard input
+    #[arg(value_name = "JSON")]
+    definition: String,
+
+    #[command(flatten)]
+    write: WriteArgs,
+}
+
+#[derive(Debug, Args)]
+pub struct RemoveArgs {
+    #[command(flatten)]
+    named: Named,
+    #[command(flatten)]
+    write: WriteArgs,
+}
+
+impl Named {
+    /// `kind` is `view` or `trigger`, here and below.
+    pub fn path(&self, kind: &str) -> String {
+        format!("/v1/{kind}s/{}", path::segment(&self.name))
+    }
+}
+
+pub fn define(kind: &str, DefineArgs { named, definition, write }: &DefineArgs) -> anyhow::Result<()> {
+    let unread = |error| Failure::Usage(format!("standard input cannot be read: {error}"));
+    let definition = match definition.as_str() {
+        "-" => io::read_to_string(io::stdin()).map_err(unread)?,
+        given => given.to_owned(),
+    };
+    if let Err(error) = serde_json::from_str::<Members<'_>>(&definition) {
+        let reason = if error.is_data() { String::new() } else { format!(": {error}") };
+        return Err(Failure::Usage(format!("the definition is no JSON object{reason}")).into());
+    }
+    write.change("PUT", &named.path(kind), Some(&definition), &json!({kind: named.name, "defined": true}))
+}
+
+pub fn delete(kind: &str, RemoveArgs { named, write }: &RemoveArgs) -> anyhow::Result<()> {
+    write.change("DELETE", &named.path(kind), None, &json!({kind: named.name, "deleted": true}))
+}
