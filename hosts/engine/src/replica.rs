@@ -123,14 +123,14 @@ impl Replica {
         if options.hold_folding {
             instance.hold_folding().map_err(StartError::Instance)?;
         }
-        let failed = |setting: &str, error| match error {
-            CallError::Refused(reason) => StartError::Config(format!("{setting}{reason}")),
+        let failed = |error| match error {
+            CallError::Refused(reason) => StartError::Config(reason),
             CallError::Lost(lost) => StartError::Instance(lost),
         };
         if let Some(calls) = &options.calls {
-            instance.allow_calls(&calls.hosts).map_err(|error| failed("trigger-hosts: ", error))?;
+            instance.allow_calls(&calls.hosts).map_err(failed)?;
         }
-        let started = instance.start(&options.config).map_err(|error| failed("", error))?;
+        let started = instance.start(&options.config).map_err(failed)?;
         let attachment = Attachment { name: started.name.clone(), retention_ms: options.config.retention_ms };
         // Declared before the first frame is published, and consumed from then on: what comes while it is filled waits.
         let link = broker.attach(attachment.clone()).await.map_err(StartError::Broker)?;

@@ -47,6 +47,7 @@ fn bearer(key: &str, flags: &str) -> Result<String> {
 fn rules_hold(url: &str, keys: &Keys) -> Result<()> {
     only_valid_tokens_pass(url, keys)?;
     rights_are_limited(url, keys)?;
+    only_admins_define_views_and_triggers(url, keys)?;
     waits_end_with_their_token(url, keys)
 }
 
@@ -99,6 +100,32 @@ fn rights_are_limited(url: &str, keys: &Keys) -> Result<()> {
     expect(url, r#"POST /v1/data/map/m {"update":{"f":{"type":"ivar","set":1}}}"#, &minimal, 403, "ivar")?;
     expect(url, WRITE, &minimal, 204, "")?;
     expect(url, DELETE, &minimal[..1], 204, "").map(drop)
+}
+
+fn only_admins_define_views_and_triggers(url: &str, keys: &Keys) -> Result<()> {
+    const VIEW: &str = "GET /v1/views/anna-carts";
+    let (admin, data) = (bearer(&keys.secret, "--may admin")?, bearer(&keys.secret, "--may read,write,delete,watch")?);
+    let (admin, data) = ([("authorization", &*admin)], [("authorization", &*data)]);
+    let definitions = [
+        r#"PUT /v1/views/anna-carts {"from":{"prefix":"ben-"},"steps":[{"count":true}]}"#,
+        r#"PUT /v1/triggers/t {"when":{"type":"gcounter","key":"k","until":9},"write":[{"type":"gset","key":"s","add":[1]}]}"#,
+    ];
+    let others = ["GET /v1/triggers", "GET /v1/triggers/t", "DELETE /v1/triggers/t", "DELETE /v1/views/anna-carts"];
+    for request in definitions.into_iter().chain(others) {
+        expect(url, request, &[], 401, "no_token")?;
+        expect(url, request, &data, 403, "lacks the right admin")?;
+    }
+    for definition in definitions {
+        expect(url, definition, &admin, 204, "")?;
+    }
+    for flags in ["--may admin", "--may read --prefix ben-", "--may read --type gcounter", "--may write --type view"] {
+        expect(url, VIEW, &[("authorization", &bearer(&keys.secret, flags)?)], 403, "lacks the right read")?;
+    }
+    let reader = bearer(&keys.secret, "--may read --prefix anna- --type view")?;
+    let reader = ("authorization", &*reader);
+    await_that("the view is read", || Ok(ask(url, VIEW, &[reader])?.status == 200))?;
+    expect(url, VIEW, &[reader, EVENTS], 403, "lacks the right watch")?;
+    expect(url, READ, &[reader], 403, "lacks the right read").map(drop)
 }
 
 /// The client gives up long before these waits would end by themselves.

@@ -156,7 +156,7 @@ const FAMILIES: &[Family] = families! {
     "dayfly_leases_granted_total" Sum, seen => seen.status.as_ref()?.leases?.granted as f64;
         "Leases that ended in a decrement.";
     "dayfly_leases_refused_total" Sum, seen => seen.status.as_ref()?.leases?.refused as f64;
-        "Leases that ended without one.";
+        "Decrements that were refused, for want of stock or of a lease.";
     "dayfly_unsettled_frames" Sum, seen => seen.report.unsettled as f64;
         "Frames that the broker has neither confirmed nor refused yet.";
     "dayfly_unsettled_writes" Sum, seen => seen.status.as_ref()?.unsettled as f64;

@@ -1,0 +1,75 @@
+//! A server on loopback that triggers call.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::Result;
+use axum::Router;
+use axum::body::Bytes;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::response::{IntoResponse, Redirect, Response};
+use dayfly_tests::gateway::Gateway;
+
+/// Longer than any host stays awake for nothing.
+const SLOW: Duration = Duration::from_secs(3);
+
+/// A request that it has answered, or is about to.
+#[derive(Clone, Debug)]
+pub struct Seen {
+    pub uri: Uri,
+    pub headers: HeaderMap,
+    pub body: Bytes,
+}
+
+impl Seen {
+    pub fn header(&self, name: &str) -> &str {
+        self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+    }
+}
+
+/// Answers `/flaky` with 500 the first time, `/slow` after a while, `/never` not at all, `/to?URL` with a redirect there, and all else with 202.
+pub struct Hook {
+    gateway: Gateway,
+    seen: Arc<Mutex<Vec<Seen>>>,
+}
+
+impl Hook {
+    pub fn start() -> Result<Self> {
+        let seen = Arc::default();
+        let noted = Arc::clone(&seen);
+        let router = Router::new().fallback(axum::routing::post(move |head, body| answer(noted, head, body)));
+        Ok(Self { gateway: Gateway::listen(router, "127.0.0.1:0".parse()?)?, seen })
+    }
+
+    pub fn url(&self) -> String {
+        self.gateway.url()
+    }
+
+    /// As `trigger-hosts` names it.
+    pub fn host(&self) -> String {
+        self.url().replace("http://", "")
+    }
+
+    /// The requests whose paths begin so.
+    pub fn seen(&self, path: &str) -> Vec<Seen> {
+        self.seen.lock().unwrap().iter().filter(|seen| seen.uri.path().starts_with(path)).cloned().collect()
+    }
+}
+
+async fn answer(seen: Arc<Mutex<Vec<Seen>>>, Parts { uri, headers, .. }: Parts, body: Bytes) -> Response {
+    if uri.path() == "/slow" {
+        tokio::time::sleep(SLOW).await;
+    }
+    if uri.path() == "/never" {
+        std::future::pending::<()>().await;
+    }
+    let mut seen = seen.lock().unwrap();
+    let is_first = seen.iter().all(|earlier| earlier.uri != uri);
+    seen.push(Seen { uri: uri.clone(), headers, body });
+    match uri.path() {
+        "/flaky" if is_first => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+        "/to" => Redirect::temporary(uri.query().unwrap_or_default()).into_response(),
+        _ => StatusCode::ACCEPTED.into_response(),
+    }
+}

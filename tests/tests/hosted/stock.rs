@@ -1,0 +1,70 @@
+//! A bounded counter that many clients buy from, while its replicas fail.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail, ensure};
+use dayfly_tests::node::{Node, fresh_cluster, settle};
+use dayfly_tests::patience::await_that;
+use serde_json::{Value, json};
+
+use crate::{ask, expect, json_of};
+
+const PATH: &str = "/v1/data/bcounter/tickets";
+const STOCK: u64 = 300;
+/// At each node.
+const CLIENTS: u64 = 4;
+const PATIENCE: Duration = Duration::from_secs(180);
+
+/// Buys one by one until none is to be had, or the node, if it is the one to be killed, is gone.
+fn buy(url: &str, is_doomed: bool, sold: &AtomicU64) -> Result<()> {
+    let until = Instant::now() + PATIENCE;
+    while Instant::now() < until {
+        let answer = match ask(url, "POST", PATH, &[], &json!({"decrement": 1})) {
+            Err(_) if is_doomed => return Ok(()),
+            answer => answer?,
+        };
+        match (answer.status, json_of(&answer)["error"]["code"].as_str()) {
+            // What is unconfirmed is applied.
+            (200, _) | (503, Some("unconfirmed")) => drop(sold.fetch_add(1, Ordering::SeqCst)),
+            (409, Some("insufficient")) => return Ok(()),
+            // The last rights may be with the stopped node and the dead one.
+            (503, Some("no_rights")) if sold.load(Ordering::SeqCst) >= STOCK - 2 * CLIENTS => return Ok(()),
+            (503, Some("no_rights")) => {}
+            _ => bail!("{} {}", answer.status, json_of(&answer)),
+        }
+    }
+    bail!("only {sold:?} are sold")
+}
+
+#[test]
+fn no_more_than_the_stock_is_sold_while_one_node_is_stopped_and_one_is_killed() -> Result<()> {
+    let cluster = fresh_cluster("stock");
+    let start = |name| Node::start(&cluster, name, &[]).and_then(|node| node.await_ready().map(|()| node));
+    let (a, b, stopped, killed) = (start("a")?, start("b")?, start("stopped")?, start("killed")?);
+    expect(a.url(), "POST", PATH, &json!({"increment": STOCK}), 200)?;
+    settle(&[&a, &b, &stopped, &killed], PATIENCE)?;
+    let (sold, doomed_url) = (&AtomicU64::new(0), killed.url().to_owned());
+    thread::scope(|scope| {
+        let clients =
+            |url, is_doomed| Vec::from_iter((0..CLIENTS).map(|_| scope.spawn(move || buy(url, is_doomed, sold))));
+        let early = [clients(a.url(), false), clients(b.url(), false), clients(&doomed_url, true)];
+        let late = clients(stopped.url(), false);
+        await_that("the sale is under way", || Ok(sold.load(Ordering::SeqCst) >= STOCK / 10))?;
+        stopped.freeze()?;
+        killed.kill()?;
+        let bought = early.into_iter().flatten().try_for_each(|client| client.join().expect("no panic"));
+        // It goes on with the leases that it had, after the others have sold what they could.
+        stopped.thaw()?;
+        late.into_iter().try_for_each(|client| client.join().expect("no panic")).and(bought)
+    })?;
+    settle(&[&a, &b, &stopped], PATIENCE)?;
+    let left = json_of(&expect(stopped.url(), "GET", PATH, &Value::Null, 200)?);
+    let (sold, value) = (sold.load(Ordering::SeqCst), left["value"].as_u64().unwrap_or(u64::MAX));
+    ensure!(sold <= STOCK && value <= STOCK - sold, "{sold} are sold, and {left} are left");
+    ensure!(sold >= STOCK - 2 * CLIENTS, "only {sold} are sold, and {left} are left");
+    // Each client of the dead node may have bought one without hearing of it.
+    ensure!(sold + value + CLIENTS >= STOCK, "{sold} are sold, and only {left} are left");
+    Ok(())
+}
