@@ -6,11 +6,16 @@ export class Dayfly {
 
   gcounter(key: string): GrowingCounter;
   pncounter(key: string): Counter;
+  /** Never falls below zero: a decrement that is not covered fails with `insufficient`. */
+  bcounter(key: string): BoundedCounter;
+  lexcounter(key: string): Counter;
   gset<T = Json>(key: string): GrowingSet<T>;
   /** Of a concurrent addition and removal, the addition wins. */
   orset<T = Json>(key: string): ElementSet<T>;
   /** Of a concurrent addition and removal, the removal wins. */
   rwset<T = Json>(key: string): ElementSet<T>;
+  /** A removal is final, also of an element that is absent. */
+  twopset<T = Json>(key: string): ElementSet<T>;
   /** The last writer wins. */
   lwwregister<T = Json>(key: string): Register<T>;
   /** Keeps all concurrent values. */
@@ -24,6 +29,16 @@ export class Dayfly {
   /** Disabling wins. */
   dwflag(key: string): Flag;
   map(key: string): FieldMap;
+  pair(key: string): Pair;
+
+  /** `V` is its value: an array of rows, or the number that an aggregate gives. */
+  view<V extends Json = Json>(name: string): View<V>;
+  views(
+    filter?: Pick<Filter, "limit" | "after">,
+    options?: CallOptions,
+  ): AsyncGenerator<{ view: string; definition: Query; bytes: number }, void>;
+  trigger(name: string): Trigger;
+  triggers(filter?: Pick<Filter, "limit" | "after">, options?: CallOptions): AsyncGenerator<TriggerStatus, void>;
 
   /** Applies all operations or none. `changed` describes the last attempt, so it may be false after a retry. */
   batch(
@@ -100,10 +115,12 @@ export interface Write<Arguments extends unknown[], V> {
   (...all: [...Required<Arguments>, options: WriteOptions & Expiry & { minimal: true }]): Promise<undefined>;
 }
 
+export type Reading<V> = { value: V; exists: boolean; expiresAt?: number; observed?: string };
+
 export interface Handle<V, Goal = V> extends Key {
   /** An absent key reads as 0, [], {}, false or null. */
   get(options?: CallOptions): Promise<V>;
-  read(options?: CallOptions): Promise<{ value: V; exists: boolean; expiresAt?: number; observed?: string }>;
+  read(options?: CallOptions): Promise<Reading<V>>;
   /** Waits for a counter to reach the goal, a set to contain it, a register or flag to equal it. */
   until(goal: Goal, options?: CallOptions): Promise<V>;
   /** The value now and after each change, until `break` or the signal. */
@@ -116,6 +133,12 @@ export interface GrowingCounter extends Handle<Numeric> {
 }
 export interface Counter extends GrowingCounter {
   decrement: Write<[amount?: Numeric], Numeric>;
+}
+export interface BoundedCounter extends Counter {
+  /** `locked` is the part of the value that dead or stalled replicas have leased, if any. */
+  read(options?: CallOptions): Promise<Reading<Numeric> & { locked?: Numeric }>;
+  /** Frees that part. If its holder still lives, it may be taken twice. */
+  unlock: Write<[], Numeric>;
 }
 export interface GrowingSet<T> extends Handle<T[]> {
   add: Write<[elements: readonly T[]], T[]>;
@@ -131,11 +154,68 @@ export interface Flag extends Handle<boolean> {
   disable: Write<[], boolean>;
 }
 export interface FieldMap extends Handle<Fields, never> {
-  update: Write<[fields: Record<string, Operation>], Fields>;
+  update: Write<[fields: Record<string, FieldOperation>], Fields>;
   remove: Write<[names: readonly string[]], Fields>;
   fields(names: readonly string[], options?: CallOptions): Promise<Fields>;
   /** The fields with the greatest numbers. */
   top(count: number, options?: CallOptions): Promise<{ field: string; type: Type; value: Numeric }[]>;
+}
+export interface Pair extends Handle<Sides, never> {
+  fst: Write<[operation: FieldOperation], Sides>;
+  snd: Write<[operation: FieldOperation], Sides>;
+}
+
+export interface Defined<D> {
+  readonly name: string;
+  /** Replaces the definition. The same one again changes nothing. */
+  define(definition: D, options?: Omit<WriteOptions, "observed">): Promise<void>;
+  delete(options?: Omit<WriteOptions, "observed">): Promise<void>;
+}
+/** Reading one that is not defined fails with `no_such_view`. */
+export interface View<V> extends Defined<Query> {
+  get(options?: CallOptions): Promise<V>;
+  /** Only with `acceptIncomplete` is a view read while it is `filling`. */
+  read(options?: CallOptions): Promise<{ value: V; filling: boolean }>;
+  /** Waits for the value to reach a number, or to contain these rows. */
+  until(goal: NonNullable<V>, options?: CallOptions): Promise<V>;
+  watch(options?: WatchOptions): AsyncGenerator<V, void>;
+}
+export interface Trigger extends Defined<TriggerDefinition> {
+  /** Fails with `no_such_trigger` if it is not defined. */
+  get(options?: CallOptions): Promise<TriggerStatus>;
+}
+
+/** A JSON Pointer to a member of a row; "" is the whole row. */
+export type Pointer = "" | `/${string}`;
+export interface Query {
+  from: { prefix: string; type?: Type } | Key | { view: string };
+  steps?: readonly Step[];
+}
+export type Step =
+  | { filter: { [pointer: string]: Tests } }
+  | { map: Pointer }
+  | { distinct: true }
+  | (({ count: true } | { sum: Pointer } | { min: Pointer } | { max: Pointer }) & { group_by?: Pointer })
+  | { top: number; by: Pointer }
+  | { union: Query }
+  | { intersection: Query }
+  | { product: Query };
+export type Tests = { [test in "eq" | "ne" | "lt" | "lte" | "gt" | "gte" | "contains"]?: Json } & { same_as?: Pointer };
+
+export type TriggerDefinition = { when: (Key | { view: string }) & { until: Json } } & (
+  | { write: readonly BatchOperation[] }
+  | { call: { url: string; headers?: Record<string, string>; body?: Json } }
+  | { invoke: { function: string; data?: Json; endpoint?: string } }
+);
+export interface TriggerStatus {
+  trigger: string;
+  /** The same in every repetition of its call. */
+  id: string;
+  state: "waiting" | "running" | "retrying" | "done";
+  attempts: number;
+  error?: string;
+  /** As the HTTP API spells it. */
+  definition: { [name: string]: Json };
 }
 
 /** The writes that this client's requests wait for, at the 16 most recently used writers. */
@@ -172,12 +252,16 @@ export function stringify(value: unknown): string;
 export type Numeric = number | bigint;
 export type Json = null | boolean | string | Numeric | JsonNumber | readonly Json[] | { [name: string]: Json };
 export type Fields = { [name: string]: Partial<Values> };
+export type Sides = { fst?: Partial<Values>; snd?: Partial<Values> };
 export interface Values {
   gcounter: Numeric;
   pncounter: Numeric;
+  bcounter: Numeric;
+  lexcounter: Numeric;
   gset: Json[];
   orset: Json[];
   rwset: Json[];
+  twopset: Json[];
   lwwregister: Json;
   mvregister: Json[];
   maxregister: Numeric;
@@ -186,6 +270,7 @@ export interface Values {
   ewflag: boolean;
   dwflag: boolean;
   map: Fields;
+  pair: Sides;
 }
 export type Type = keyof Values;
 export type Key = { readonly type: Type; readonly key: string };
@@ -195,19 +280,24 @@ export type Page<T extends Type = Type> = { values: Entry<T>[]; next?: string };
 /** `limit` is the size of a page, `after` the `next` of the page before; `top` asks for the greatest numbers. */
 export type Filter<T extends Type = Type> = { prefix?: string; type?: T; limit?: number; after?: string; top?: number };
 
-export type Operation = Expiry &
+/** Of the types that can be fields of a map or sides of a pair. */
+export type FieldOperation = Expiry &
   (
-    | { type: "gcounter" | "pncounter"; increment: Numeric }
-    | { type: "pncounter"; decrement: Numeric }
-    | { type: "gset" | "orset" | "rwset"; add: readonly Json[] }
-    | { type: "orset" | "rwset"; remove: readonly Json[] }
+    | { type: "gcounter" | "pncounter" | "lexcounter"; increment: Numeric }
+    | { type: "pncounter" | "lexcounter"; decrement: Numeric }
+    | { type: "gset" | "orset" | "rwset" | "twopset"; add: readonly Json[] }
+    | { type: "orset" | "rwset" | "twopset"; remove: readonly Json[] }
     | { type: "lwwregister" | "mvregister" | "ivar"; set: Json }
     | { type: "maxregister" | "minregister"; set: Numeric | JsonNumber }
     | { type: "ewflag" | "dwflag"; enable: true }
     | { type: "ewflag" | "dwflag"; disable: true }
-    | { type: "map"; update: { [name: string]: Operation } }
+    | { type: "map"; update: { [name: string]: FieldOperation } }
     | { type: "map"; remove: readonly string[] }
   );
+export type Operation =
+  | FieldOperation
+  | (Expiry & { type: "bcounter" } & ({ increment: Numeric } | { decrement: Numeric } | { unlock: true }))
+  | (Expiry & { type: "pair" } & ({ fst: FieldOperation } | { snd: FieldOperation }));
 export type BatchOperation = { key: string } & (Operation | { type: Type; delete: true });
 
 export interface Member {

@@ -51,11 +51,11 @@ class Gateway(http.server.BaseHTTPRequestHandler):
         while piece := answer.read1():
             self.wfile.write(piece)
 
-    do_GET = do_POST = do_DELETE = forward
+    do_GET = do_POST = do_PUT = do_DELETE = forward
 
 
-def dayfly(*arguments, code=0, **variables):
-    ran = subprocess.run([PROGRAM, *arguments], env=variables, capture_output=True, text=True, timeout=120)
+def dayfly(*arguments, code=0, input=None, **variables):
+    ran = subprocess.run([PROGRAM, *arguments], env=variables, input=input, capture_output=True, text=True, timeout=120)
     assert ran.returncode == code, ran
     return (ran.stderr if code else ran.stdout).strip()
 
@@ -79,6 +79,8 @@ def run(tmp_path_factory):
         arguments = [word.replace("URL", url) for word in arguments] + (["--ca-file", trust] if trust else [])
         return dayfly(*arguments, **{**AWS, "DAYFLY_URL": url, "DAYFLY_TOKEN": token, **more})
 
+    run.token = lambda *arguments: dayfly("token", "make", *arguments, DAYFLY_TOKEN_KEYS=keys)
+
     with subprocess.Popen(up, stdout=subprocess.PIPE) as cluster:
         try:
             gateway.cluster = urlsplit(json.loads(cluster.stdout.readline())["listening"]).netloc
@@ -101,6 +103,49 @@ def test_every_command_gets_through(run, tmp_path):
     assert "local-1" in run("members", *SIGNED)
     report = run("conformance", "--filter", "describes_itself", "--wake", "URL", "--json", *SIGNED)
     assert json.loads(report)["passed"] == 1
+
+
+def test_types_of_lasp(run, tmp_path):
+    table = tmp_path / "types.csv"
+    # The increment and the decrement that it covers cannot share a batch.
+    rows = ["bcounter,t,increment,5", "bcounter,t,decrement,2", "twopset,t,remove,a", "lexcounter,t,decrement,4"]
+    table.write_text("\n".join(["type,key,operation,value", *rows]))
+    run("load", str(table), *SIGNED)
+    assert run("update", "bcounter", "t", "unlock", *SIGNED) == "3"
+    assert "insufficient" in run("update", "bcounter", "t", "decrement", "4", *SIGNED, code=1)
+    assert run("get", "lexcounter", "t", *SIGNED) == "-4"
+    assert run("update", "twopset", "t", "add", "a", "b", "c", *SIGNED) == "b\nc"
+    assert json.loads(run("update", "pair", "t", "snd", "gset", "add", "1", *SIGNED)) == {"snd": {"gset": [1]}}
+
+
+def test_views(run):
+    query = json.dumps({"from": {"prefix": "score/"}, "steps": [{"top": 2, "by": "/value"}, {"map": "/key"}]})
+    run("view", "get", KEY, "--wait", "1", *SIGNED, code=4)
+    assert run("view", "define", KEY, "-", *SIGNED, input=query) == ""
+    for name, points in (("anna", "1"), ("ben", "3"), ("cleo", "2")):
+        run("update", "gcounter", f"score/{name}", "increment", points, *SIGNED)
+    viewer = {"DAYFLY_TOKEN": run.token("--may", "read,watch", "--type", "view")}
+    assert run("view", "get", KEY, "--until", '["score/ben"]', *SIGNED, **viewer) == "score/ben\nscore/cleo"
+    assert run("view", "watch", KEY, "--count", "1", *SIGNED, **viewer) == '["score/ben","score/cleo"]'
+    assert "forbidden" in run("get", "gcounter", "score/ben", *SIGNED, **viewer, code=1)
+    assert "forbidden" in run("view", "delete", KEY, *SIGNED, **viewer, code=1)
+    assert re.fullmatch(rf"VIEW +BYTES +DEFINITION\n{re.escape(KEY)} +\d+ +{{.*}}", run("view", "list", *SIGNED))
+    assert json.loads(run("view", "list", "--json", *SIGNED))["views"][0]["definition"] == json.loads(query)
+    assert json.loads(run("view", "delete", KEY, "--json", *SIGNED)) == {"view": KEY, "deleted": True}
+    run("view", "get", KEY, *SIGNED, code=4)
+
+
+def test_triggers(run):
+    when = {"type": "gcounter", "key": "shown", "until": 1}
+    definition = json.dumps({"when": when, "write": [{"type": "ewflag", "key": "enough", "enable": True}]})
+    run("trigger", "define", KEY, definition, *SIGNED)
+    assert re.search(r"^state +waiting$", run("trigger", "get", KEY, *SIGNED), re.M)
+    run("update", "gcounter", "shown", "increment", *SIGNED)
+    assert run("get", "ewflag", "enough", "--until", "true", "--wait", "50", *SIGNED) == "true"
+    assert json.loads(run("trigger", "get", KEY, "--json", *SIGNED))["state"] == "done"
+    assert f"{KEY}  done" in run("trigger", "list", *SIGNED)
+    run("trigger", "delete", KEY, *SIGNED)
+    run("trigger", "get", KEY, *SIGNED, code=4)
 
 
 def test_what_is_missing_is_named(run):

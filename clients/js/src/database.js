@@ -1,5 +1,17 @@
+import { Trigger, View } from "./definitions.js";
 import { checkOptions } from "./error.js";
-import { Counter, ElementSet, FieldMap, Flag, GrowingCounter, GrowingSet, Register, toWire } from "./handles.js";
+import {
+  BoundedCounter,
+  Counter,
+  ElementSet,
+  FieldMap,
+  Flag,
+  GrowingCounter,
+  GrowingSet,
+  Pair,
+  Register,
+  toWire,
+} from "./handles.js";
 import { CALL_OPTIONS, query, Transport, WRITE_OPTIONS } from "./transport.js";
 import { watch, WATCH_OPTIONS } from "./watch.js";
 
@@ -18,9 +30,12 @@ export class Dayfly {
 
   gcounter = (key) => new GrowingCounter(this.#transport, "gcounter", key, () => 0);
   pncounter = (key) => new Counter(this.#transport, "pncounter", key, () => 0);
+  bcounter = (key) => new BoundedCounter(this.#transport, "bcounter", key, () => 0);
+  lexcounter = (key) => new Counter(this.#transport, "lexcounter", key, () => 0);
   gset = (key) => new GrowingSet(this.#transport, "gset", key, () => []);
   orset = (key) => new ElementSet(this.#transport, "orset", key, () => []);
   rwset = (key) => new ElementSet(this.#transport, "rwset", key, () => []);
+  twopset = (key) => new ElementSet(this.#transport, "twopset", key, () => []);
   lwwregister = (key) => new Register(this.#transport, "lwwregister", key, () => null);
   mvregister = (key) => new Register(this.#transport, "mvregister", key, () => []);
   maxregister = (key) => new Register(this.#transport, "maxregister", key, () => null);
@@ -29,6 +44,9 @@ export class Dayfly {
   ewflag = (key) => new Flag(this.#transport, "ewflag", key, () => false);
   dwflag = (key) => new Flag(this.#transport, "dwflag", key, () => false);
   map = (key) => new FieldMap(this.#transport, "map", key, () => ({}));
+  pair = (key) => new Pair(this.#transport, "pair", key, () => ({}));
+  view = (name) => new View(this.#transport, "views", name);
+  trigger = (name) => new Trigger(this.#transport, "triggers", name);
 
   async batch(operations, options = {}) {
     checkOptions(options, [...WRITE_OPTIONS, "changed"]);
@@ -60,6 +78,14 @@ export class Dayfly {
 
   keys(filter, options) {
     return this.#pages("/v1/keys", "keys", filter, options);
+  }
+
+  views(filter, options) {
+    return this.#pages("/v1/views", "views", filter, options);
+  }
+
+  triggers(filter, options) {
+    return this.#pages("/v1/triggers", "triggers", filter, options);
   }
 
   async count(filter, options) {

@@ -2,7 +2,7 @@
 
 import { checkOptions } from "./error.js";
 import { stringify } from "./json.js";
-import { CALL_OPTIONS, query, WRITE_OPTIONS } from "./transport.js";
+import { CALL_OPTIONS, query, segment, WRITE_OPTIONS } from "./transport.js";
 import { watch, WATCH_OPTIONS } from "./watch.js";
 
 /** The context of a read that saw nothing. An answer 404 has none. */
@@ -15,14 +15,10 @@ class Handle {
 
   /** `empty` makes the value of a key that does not exist. */
   constructor(transport, type, key, empty) {
-    if (typeof key !== "string" || key === "" || /[\ud800-\udfff]/u.test(key)) {
-      throw new TypeError("a key must be a string of well-formed Unicode, and not empty");
-    }
-    if (key === "." || key === "..") throw new TypeError(`a URL cannot name the key "${key}"; use batch() and read()`);
     this.type = type;
     this.key = key;
     this.#transport = transport;
-    this.#path = `/v1/data/${type}/${encodeURIComponent(key)}`;
+    this.#path = `/v1/data/${type}/${segment(key)}`;
     this.#empty = empty;
   }
 
@@ -33,7 +29,8 @@ class Handle {
   async read(options = {}) {
     const { json, headers } = await this._ask({}, options);
     const observed = headers.get("dayfly-context") ?? (json ? undefined : NOTHING_OBSERVED);
-    return { value: this.#value(json), exists: json !== undefined, expiresAt: json?.expires_at, observed };
+    const locked = json?.locked && { locked: json.locked };
+    return { value: this.#value(json), exists: json !== undefined, expiresAt: json?.expires_at, observed, ...locked };
   }
 
   async until(value, options) {
@@ -79,6 +76,12 @@ export class GrowingCounter extends Handle {
 export class Counter extends GrowingCounter {
   decrement(amount, options) {
     return this._write("decrement", amount === undefined ? 1 : amount, options);
+  }
+}
+
+export class BoundedCounter extends Counter {
+  unlock(options) {
+    return this._write("unlock", true, options);
   }
 }
 
@@ -128,6 +131,16 @@ export class FieldMap extends Handle {
   }
 }
 
+export class Pair extends Handle {
+  fst(operation, options) {
+    return this._write("fst", operation, options);
+  }
+
+  snd(operation, options) {
+    return this._write("snd", operation, options);
+  }
+}
+
 /** An operation as the HTTP API spells it. The server checks the rest. */
 export function toWire(operation) {
   if (!isObject(operation)) throw new TypeError("an operation must be an object");
@@ -139,9 +152,10 @@ export function toWire(operation) {
   if (isObject(wire.update)) {
     wire.update = Object.fromEntries(Object.entries(wire.update).map(([name, field]) => [name, toWire(field)]));
   }
+  for (const side of ["fst", "snd"]) if (isObject(wire[side])) wire[side] = toWire(wire[side]);
   return { expires_in: expiresIn, expires_at: expiresAt instanceof Date ? expiresAt.getTime() : expiresAt, ...wire };
 }
 
-function isObject(value) {
+export function isObject(value) {
   return Object.prototype.toString.call(value) === "[object Object]";
 }

@@ -11,7 +11,7 @@ const BACKOFF_MAX_MS = 2000;
 /** Node's codes for a request that was never sent. Browsers do not tell. */
 const NOT_SENT = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
 /** The codes of 503 that always mean that nothing was applied. */
-const NOT_APPLIED = ["not_yet", "busy", "wrong_key", "too_many_waits"];
+const NOT_APPLIED = ["not_yet", "busy", "wrong_key", "too_many_waits", "no_rights"];
 
 /** Sends requests: failover, retries, idempotency keys and the session. */
 export class Transport {
@@ -155,7 +155,7 @@ export class Transport {
     }
     const acceptIncomplete = request.write || request.admin || this.#options.acceptIncomplete;
     if (headers.get("dayfly-complete") === "false" && !acceptIncomplete) {
-      const message = `${url} is still being filled; with acceptIncomplete it answers from what it has`;
+      const message = `${url} is still being filled, or its view is; with acceptIncomplete it answers from what it has`;
       return { error: new DayflyError("incomplete", message, { status }), retry: true };
     }
     try {
@@ -170,6 +170,17 @@ export class Transport {
 export function query(parameters) {
   const given = Object.entries(parameters).filter(([, value]) => value !== undefined);
   return given.map(([name, value], at) => `${at ? "&" : "?"}${name}=${encodeURIComponent(value)}`).join("");
+}
+
+/** The name of a key, view or trigger as a segment of a path. */
+export function segment(name) {
+  if (typeof name !== "string" || name === "" || /[\ud800-\udfff]/u.test(name)) {
+    throw new TypeError("a name must be a string of well-formed Unicode, and not empty");
+  }
+  if (name === "." || name === "..") {
+    throw new TypeError(`a URL cannot have the name "${name}"; for such a key use batch() and read()`);
+  }
+  return encodeURIComponent(name);
 }
 
 function explain(error, request, headers, inDoubt) {

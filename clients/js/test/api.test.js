@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Dayfly } from "dayfly";
-import { makeToken, PATIENCE_MS, TOKEN_KEYS, up } from "./servers.js";
+import { eventually, makeToken, PATIENCE_MS, TOKEN_KEYS, up } from "./servers.js";
 
 async function all(items) {
   const found = [];
@@ -17,6 +17,10 @@ test("a cluster", async (t) => {
   for (const [type, empty, write, value, goal = value] of [
     ["gcounter", 0, (it) => it.increment(2n ** 64n - 1n), 2n ** 64n - 1n],
     ["pncounter", 0, (it) => it.decrement(), -1],
+    ["bcounter", 0, (it) => it.increment(3), 3],
+    ["lexcounter", 0, (it) => it.decrement(2), -2],
+    ["twopset", [], (it) => it.add(["a"]), ["a"]],
+    ["pair", {}, (it) => it.snd(field.a), { snd: { gcounter: 2 } }, null],
     ["gset", [], (it) => it.add([2n ** 53n + 1n]), [2n ** 53n + 1n]],
     ["orset", [], (it) => it.add(["a+b &c"]), ["a+b &c"]],
     ["rwset", [], (it) => it.add([{ a: 1 }]), [{ a: 1 }]],
@@ -54,6 +58,62 @@ test("a cluster", async (t) => {
     assert.equal((await all(db.keys({ ...filter, limit: 2 }))).length, 5);
     assert.equal(await db.count(filter), 5);
     assert.deepEqual((await db.read([db.gcounter("l +2"), db.orset("none")])).values, [2, undefined]);
+  });
+
+  await t.test("sells no more than there is", async () => {
+    await db.bcounter("stock").increment(5);
+    const [session, deadlineMs] = [db.session.export(), PATIENCE_MS];
+    const shops = [1, 2, 3].map((at) => new Dayfly(`${url}/replicas/local-${at}`, { session, deadlineMs }));
+    const sell = (shop) =>
+      shop
+        .bcounter("stock")
+        .decrement()
+        .then(
+          () => "sold",
+          (error) => error.code,
+        );
+    const outcomes = await Promise.all([...shops, ...shops, ...shops].map(sell));
+    assert.deepEqual(outcomes.sort(), [...Array(4).fill("insufficient"), ...Array(5).fill("sold")]);
+    for (const shop of shops) db.session.import(shop.session.export());
+    assert.equal(await db.bcounter("stock").unlock(), 0);
+  });
+
+  await t.test("defines, reads, awaits, watches, lists and deletes views", async () => {
+    const [total, least] = [db.view("a/b é"), db.view("least")];
+    const definition = { from: { prefix: "v/" }, steps: [{ sum: "/value" }] };
+    await total.define(definition);
+    await least.define({ ...definition, steps: [{ min: "/value" }] });
+    assert.deepEqual(await least.read(), { value: null, filling: false });
+    const watch = total.watch();
+    assert.equal((await watch.next()).value, 0);
+    const [reached, big] = [total.until(5), 2n ** 53n + 1n];
+    await db.gcounter("v/1").increment(big);
+    assert.deepEqual([await total.get(), await reached, (await watch.next()).value], [big, big, big]);
+    await watch.return();
+    const views = await all(db.views({ limit: 1 }));
+    assert.deepEqual([views[0].view, views[0].definition, views[1].view], ["a/b é", definition, "least"]);
+    await total.delete();
+    await assert.rejects(total.get(), { status: 404, code: "no_such_view" });
+    await assert.rejects(total.watch().next(), { code: "no_such_view" });
+    await assert.rejects(total.define({ from: {} }), { outcome: "refused" });
+    await assert.rejects(total.define("{}"), TypeError);
+  });
+
+  await t.test("defines, reads, lists and deletes triggers", async () => {
+    const [stop, enough] = [db.trigger("stop/1"), db.ewflag("enough")];
+    const write = [{ type: "ewflag", key: "enough", enable: true, expiresIn: 3600 }];
+    await stop.define({ when: { type: "gcounter", key: "shown", until: 2 }, write });
+    assert.equal((await stop.get()).state, "waiting");
+    await db.gcounter("shown").increment(2);
+    await enough.until(true);
+    await eventually(async () => assert.equal((await stop.get()).state, "done"));
+    await eventually(async () => assert.ok((await enough.read()).expiresAt));
+    assert.deepEqual(
+      (await all(db.triggers())).map(({ trigger }) => trigger),
+      ["stop/1"],
+    );
+    await stop.delete();
+    await assert.rejects(stop.get(), { status: 404, code: "no_such_trigger" });
   });
 
   await t.test("reads parts of a map", async () => {

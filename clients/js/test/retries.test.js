@@ -24,6 +24,8 @@ for (const [name, options, answers, keys, outcome] of [
   ["is in doubt after a foreign answer", {}, [new Response("<html>")], "k", "unknown"],
   ["without a key stops in doubt", keyless, [refusal(503, "busy"), refusal(503, "no_replica")], "--", "unknown"],
   ["without a key goes on if refused", keyless, [refusal(503, "no_replica", { "retry-after": "1" }), ok()], "--", 1],
+  ["without a key waits for rights", keyless, [refusal(503, "no_rights"), ok()], "--", 1],
+  ["is not repeated without stock", {}, [refusal(409, "insufficient"), ok()], "k", "refused"],
   ["drops its key for an old member", {}, [upgrade(), ok()], "k-", 1],
   ["that dropped its key stops in doubt", {}, [upgrade(), LOST], "k-", "unknown"],
   ["in doubt never drops its key", {}, [LOST, upgrade()], "kk", "unknown"],
@@ -41,6 +43,11 @@ test("a replica that is being filled is passed over", async () => {
   const answers = () => [refusal(404, "no_such_key", { "dayfly-complete": "false" }), ok()];
   assert.equal(await scripted(answers()).counter.get(), 1);
   assert.equal(await scripted(answers(), { acceptIncomplete: true }).counter.get(), 0);
+});
+
+test("a read tells what is locked", async () => {
+  const fetch = async () => Response.json({ value: 5, locked: 2 });
+  assert.equal((await new Dayfly("http://a.invalid", { fetch }).bcounter("n").read()).locked, 2);
 });
 
 test("a token of a later version goes to the server to be joined", async () => {

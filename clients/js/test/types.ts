@@ -13,7 +13,18 @@ const online = db.orset<string>("online");
 for await (const names of online.watch()) names satisfies string[];
 for await (const { value } of db.list({ type: "dwflag" })) value satisfies boolean;
 await db.map("m").update({ a: { type: "map", update: { b: { type: "gset", add: [1], expiresAt: new Date() } } } });
+(await db.bcounter("stock").read()).locked satisfies number | bigint | undefined;
+(await db.pair("p").fst({ type: "lexcounter", decrement: 1 })).fst?.lexcounter satisfies number | bigint | undefined;
+await db.view("v").define({ from: { prefix: "" }, steps: [{ sum: "/value", group_by: "/type" }] });
+for await (const names of db.view<string[]>("v").watch()) names satisfies string[];
+await db.trigger("t").define({ when: { view: "v", until: 1 }, write: [{ type: "twopset", key: "s", remove: [1] }] });
 
+// @ts-expect-error: a bcounter is no field
+await db.map("m").update({ a: { type: "bcounter", increment: 1 } });
+// @ts-expect-error: a pointer begins with a slash
+await db.view("v").define({ from: { view: "w" }, steps: [{ map: "key" }] });
+// @ts-expect-error: a trigger needs an action
+await db.trigger("t").define({ when: { view: "v", until: 1 } });
 // @ts-expect-error: the elements are strings
 await online.add([1]);
 // @ts-expect-error: a gcounter only grows

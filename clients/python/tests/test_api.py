@@ -21,9 +21,14 @@ def test_every_type(db: Client) -> None:
     assert assert_type(db.gcounter("t").increment(2**64 - 1), int) == 2**64 - 1
     assert db.pncounter("t").decrement(2**53 + 1) == -(2**53) - 1
     assert db.gset("t").add({2, 1}) == db.gset("t").until({1}) == [1, 2]
-    for elements in (db.orset("t"), db.rwset("t")):
+    for elements in (db.orset("t"), db.rwset("t"), db.twopset("t")):
         elements.add(["a", {"b": 10**30 + 1}])
         assert elements.remove(["a"]) == [{"b": 10**30 + 1}]
+    assert db.twopset("t").add(["a"]) == [{"b": 10**30 + 1}]
+    assert db.lexcounter("t").decrement(2) == -2
+    assert db.pair("t").get() == {}
+    db.pair("t").update(op.gcounter("fst").increment())
+    assert db.pair("t").update(op.gset("snd").add([2])) == {"fst": {"gcounter": 1}, "snd": {"gset": [2]}}
     assert not db.lwwregister("t").read().exists
     assert db.lwwregister("t").set(None) is None
     assert db.lwwregister("t").read().exists
@@ -36,6 +41,59 @@ def test_every_type(db: Client) -> None:
     with pytest.raises(Refused) as refusal:
         db.ivar("t").set(2)
     assert (refusal.value.status, refusal.value.code) == (409, "already_set")
+
+
+def test_no_more_is_sold_than_there_is(db: Client, urls: list[str]) -> None:
+    async def sell(url: str) -> bool:
+        async with AsyncClient(url, timeout=PATIENCE, deadline=PATIENCE) as shop:
+            try:
+                await shop.with_session(db.session).bcounter("tickets").decrement()
+            except Refused as refusal:
+                assert refusal.code == "insufficient"
+                return False
+            return True
+
+    async def main() -> int:
+        return sum(await asyncio.gather(*map(sell, urls * 4)))
+
+    tickets = db.bcounter("tickets")
+    assert asyncio.run(main()) == 0
+    tickets.increment(5)
+    assert asyncio.run(main()) == 5
+    assert tickets.unlock() == tickets.locked() == 0
+
+
+def test_views(db: Client) -> None:
+    names, query = db.view("v/.."), {"from": {"prefix": "view/"}, "steps": [{"map": "/key"}]}
+    names.define(query)
+    db.view("v/count").define({"from": {"view": names.name}, "steps": [{"count": True}]})
+    with closing(names.watch()) as values:
+        assert next(values) == []
+        db.gcounter("view/a").increment()
+        assert next(values) == names.get() == names.until(["view/a"]) == ["view/a"]
+    with pytest.raises(NotReached):
+        db.view("v/count").until(2, timeout=0.1)
+    first, second = (view for view in db.views(page_size=1) if view.name.startswith("v/"))
+    assert (first.name, first.definition, second.name) == ("v/..", query, "v/count")
+    names.delete()
+    for name, code in (("v/..", "no_such_view"), ("v/count", "broken_view")):
+        with pytest.raises(Refused, match=code):
+            db.view(name).get()
+
+
+def test_triggers(db: Client) -> None:
+    stop, shown = db.trigger("stop/1"), db.gcounter("shown")
+    stop.define(shown, 2, write=[op.gcounter("fired").increment()])
+    assert stop.get().state == "waiting"
+    shown.increment(2)
+    wait_for(lambda: stop.get().state == "done")
+    assert db.gcounter("fired").get() == 1
+    assert stop.get() in db.triggers(page_size=1)
+    with pytest.raises(Refused, match=r"trigger.hosts"):
+        stop.define(shown, 1000, call={"url": "http://127.0.0.1:9/"})
+    stop.delete()
+    with pytest.raises(Refused, match="no_such_trigger"):
+        stop.get()
 
 
 def test_maps(db: Client) -> None:
@@ -184,13 +242,16 @@ BAD_INPUT: dict[str, Callable[[Any], object]] = {
     "has the form": lambda _: Client("127.0.0.1:8080"),
     "deadline must": lambda _: Client(deadline=0),
     "1 to 1024 bytes": lambda db: db.orset(""),
-    "a key is a str": lambda db: db.orset(7),
+    "a name is a str": lambda db: db.orset(7),
     "expected a list": lambda db: db.orset("bad").add("anna"),
     "unknown option: expires": lambda db: db.orset("bad").add([1], expires=3),
     "not JSON compliant": lambda db: db.maxregister("bad").set(float("nan")),
     "printable ASCII": lambda db: db.ewflag("bad").enable(idempotency_key="a\nb"),
     "nothing was removed": lambda db: db.orset("bad").delete(observed=None),
     "named twice": lambda db: db.map("bad").update([op.ewflag("a").enable(), op.dwflag("a").enable()]),
+    "a pair has": lambda db: db.pair("bad").update(op.ewflag("third").enable()),
+    "one of write": lambda db: db.trigger("bad").define(db.view("bad"), 1),
+    "handle of a key or view": lambda db: db.trigger("bad").define("bad", 1, write=[]),
     "takes no observed": lambda db: db.batch([op.orset("bad").delete(observed="01")]),
     "expected operations": lambda db: db.batch([1]),
     "a session token": lambda db: db.with_session("a\nb"),

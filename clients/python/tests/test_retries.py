@@ -14,7 +14,8 @@ class Script:
     def __init__(self, *answers: Response, **settings: Any) -> None:
         self.answers, self.requests = answers, list[httpx.Request]()
         http = httpx.Client(transport=httpx.MockTransport(self.answer))
-        self.counter = Client(["http://a.invalid", "http://b.invalid"], http=http, **settings).gcounter("n")
+        self.db = Client(["http://a.invalid", "http://b.invalid"], http=http, **settings)
+        self.counter = self.db.gcounter("n")
 
     def answer(self, request: httpx.Request) -> Response:
         self.requests.append(request)
@@ -56,6 +57,23 @@ def test_without_keys_only_what_was_not_applied_is_retried(doubt: Response) -> N
     with pytest.raises(OutcomeUnknown):
         script.counter.increment()
     assert script.sent("idempotency-key") == [None] * 3
+
+
+def test_a_decrement_waits_for_rights_and_not_for_stock() -> None:
+    script = Script(error(503, "no_rights"), error(409, "insufficient"), ok(), idempotency=False)
+    with pytest.raises(Refused, match="insufficient"):
+        script.db.bcounter("n").decrement()
+    assert script.hosts() == "ab"
+
+
+def test_a_read_tells_what_is_locked() -> None:
+    answer = Response(200, json={"value": 5, "locked": 2}, headers={"dayfly-replica": "r"})
+    assert Script(answer).db.bcounter("n").locked() == 2
+
+
+def test_a_view_that_is_too_large_is_not_asked_for_again() -> None:
+    with pytest.raises(Refused, match="view_too_large"):
+        Script(error(507, "view_too_large"), ok()).db.view("v").get()
 
 
 def test_an_old_cluster_gets_the_write_without_a_key_and_only_once() -> None:

@@ -1,14 +1,16 @@
 """Client for Dayfly, a replicated CRDT database. Begin with `Client` or `AsyncClient`."""
 
 from ._client import AsyncClient, Client
+from ._definitions import Trigger, View
 from ._drivers import Asyncio, Blocking
 from ._errors import DayflyError, NotReached, OutcomeUnknown, Refused, SessionAhead, Unavailable
-from ._handles import Extreme, Flag, GCounter, GSet, Handle, Map, PnCounter, Register, Set, op
+from ._handles import BCounter, Extreme, Flag, GCounter, GSet, Handle, Map, Pair, PnCounter, Register, Set, op
 from ._session import Session
-from ._values import Item, Member, Operation, Page, Reading
+from ._values import Item, Member, Operation, Page, Reading, TriggerInfo, ViewInfo
 
 __all__ = [
-    "AsyncClient", "Asyncio", "Blocking", "Client", "DayflyError", "Extreme", "Flag", "GCounter", "GSet", "Handle",
-    "Item", "Map", "Member", "NotReached", "Operation", "OutcomeUnknown", "Page", "PnCounter", "Reading", "Refused",
-    "Register", "Session", "SessionAhead", "Set", "Unavailable", "op",
+    "AsyncClient", "Asyncio", "BCounter", "Blocking", "Client", "DayflyError", "Extreme", "Flag", "GCounter", "GSet",
+    "Handle", "Item", "Map", "Member", "NotReached", "Operation", "OutcomeUnknown", "Page", "Pair", "PnCounter",
+    "Reading", "Refused", "Register", "Session", "SessionAhead", "Set", "Trigger", "TriggerInfo", "Unavailable", "View",
+    "ViewInfo", "op",
 ]  # fmt: skip

@@ -9,12 +9,27 @@ from typing import TYPE_CHECKING, Any
 import httpx
 
 from ._cluster import Cluster, Request, Settings
+from ._definitions import Trigger, View
 from ._drivers import Asyncio, Blocking, Emit, Plan, StreamPlan, T
 from ._handles import Handle, Handles
 from ._methods import M, call, stream
 from ._retries import Requester
 from ._session import Session
-from ._values import Item, Member, Operation, Page, Reading, RequestOptions, as_part, to_item, to_json, to_page
+from ._values import (
+    Item,
+    Member,
+    Operation,
+    Page,
+    Reading,
+    RequestOptions,
+    TriggerInfo,
+    ViewInfo,
+    as_batch,
+    to_item,
+    to_json,
+    to_page,
+    to_trigger,
+)
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -37,15 +52,23 @@ class _Database(Handles[M]):
 
     def with_session(self, session: Session | str | None = None) -> Self:
         """A client with a new, shared or exported session. It uses this one's connections and needs no closing."""
-        view = copy.copy(self)
+        other = copy.copy(self)
         session = session if isinstance(session, Session) else Session(session)
-        view._requester, view._owns_http = Requester(self._requester.cluster, session), False
-        return view
+        other._requester, other._owns_http = Requester(self._requester.cluster, session), False
+        return other
+
+    def view(self, name: str) -> View[M]:
+        """The handle of a view."""
+        return View(self, name)
+
+    def trigger(self, name: str) -> Trigger[M]:
+        """The handle of a trigger."""
+        return Trigger(self, name)
 
     @call
     def batch(self, operations: Iterable[Operation[Any]], **options: Unpack[RequestOptions]) -> Plan[None]:
         """Applies operations of `dayfly.op`, all or none."""
-        if parts := [{**as_part(operation), "key": operation.key} for operation in operations]:
+        if parts := as_batch(operations):
             yield from self._requester.write(Request("POST", "/v1/batch", body=to_json(parts)), options)
 
     @call
@@ -90,6 +113,17 @@ class _Database(Handles[M]):
     def watch_prefix(self, prefix: str, *, type: str | None = None, limit: int = 1000) -> StreamPlan[Page]:
         """The first page of keys with this prefix, now and after each change."""
         return self._requester.watch(_listing(prefix, type, limit=limit), to_page)
+
+    @stream
+    def views(self, *, page_size: int = 100) -> StreamPlan[ViewInfo]:
+        """All views, by name."""
+        request = Request("GET", "/v1/views", {"limit": page_size})
+        return self._pages(request, "views", lambda view: ViewInfo(view["view"], view["definition"], view["bytes"]))
+
+    @stream
+    def triggers(self, *, page_size: int = 100) -> StreamPlan[TriggerInfo]:
+        """All triggers, by name."""
+        return self._pages(Request("GET", "/v1/triggers", {"limit": page_size}), "triggers", to_trigger)
 
     @stream
     def members(self) -> StreamPlan[Member]:

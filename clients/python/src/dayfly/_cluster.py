@@ -139,11 +139,12 @@ def _judge(request: Request, response: httpx.Response, content: bytes) -> Answer
     is_success = response.is_success and "dayfly-replica" in headers and not request.is_stream
     if body is not None and (is_success or code == "no_such_key"):
         if headers.get("dayfly-complete") == "false" and not request.is_write and request.path != "/v1/status":
-            return Failure("the replica is still being filled")
+            return Failure("the replica, or its view, is still being filled")
         return Answer(headers, body if is_success else {})
-    if status in (408, 429) or code == "too_many_waits" or (code and status == 503 and "retry-after" in headers):
+    invites_retry = code in ("too_many_waits", "no_rights") or (code and status == 503 and "retry-after" in headers)
+    if status in (408, 429) or invites_retry:
         return Failure(message, status, code)
-    is_refusal = 300 <= status < 500 or code == "store_full"
+    is_refusal = 300 <= status < 500 or code in ("store_full", "view_too_large")
     return Failure(message, status, code, is_transient=not is_refusal, in_doubt=not is_refusal)
 
 

@@ -14,7 +14,7 @@ from ._values import Item, Operation, Reading, RequestOptions, V, WriteOptions, 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-_KEY_BYTES_MAX = 1024
+_NAME_BYTES_MAX = 1024
 Fields = dict[str, dict[str, Any]]
 
 
@@ -22,15 +22,10 @@ class Handle(Bound[M], Generic[M, V]):
     """A key. Writes return its new value. A key that does not exist has the empty value of its type."""
 
     def __init__(self, owner: Bound[M], type: str, key: str, empty: Callable[[], V]) -> None:
-        if not isinstance(key, str):
-            raise TypeError(f"a key is a str, not {key!r}")
-        if not 1 <= len(key.encode()) <= _KEY_BYTES_MAX:
-            raise ValueError(f"a key has 1 to {_KEY_BYTES_MAX} bytes")
         self.type, self.key, self._empty, self._mode = type, key, empty, owner._mode
         if owner._mode:
             self._requester = owner._requester
-        # URL parsers remove the segments "." and "..".
-        self._path = f"/v1/data/{type}/" + (key.replace(".", "%2E") if key in (".", "..") else quote(key, safe=""))
+        self._path = f"/v1/data/{type}/{segment(key)}"
 
     def __repr__(self) -> str:
         return f"<dayfly {self.type} {self.key!r}>"
@@ -93,6 +88,20 @@ class PnCounter(GCounter[M]):
     @write
     def decrement(self, by: int = 1, **options: Unpack[WriteOptions]) -> Operation[int]:
         return self._operation("decrement", by, options)
+
+
+class BCounter(PnCounter[M]):
+    """A decrement that its value does not cover is `Refused` with the code `insufficient`."""
+
+    @call
+    def locked(self) -> Plan[int]:
+        """The part of its value that dead or stalled replicas have leased."""
+        return int((yield from self._requester.send(Request("GET", self._path))).body.get("locked", 0))
+
+    @write
+    def unlock(self, **options: Unpack[RequestOptions]) -> Operation[int]:
+        """Frees what is `locked`. If its holder still lives, that may be taken twice."""
+        return self._operation("unlock", True, options)
 
 
 class GSet(Handle[M, list[Any]]):
@@ -163,6 +172,28 @@ class Map(Handle[M, Fields]):
         return self._requester.watch(Request("GET", self._path, {"top": count}), _top)
 
 
+class Pair(Handle[M, Fields]):
+    """Its value is that of a map with the fields `fst` and `snd`."""
+
+    @write
+    def update(self, operation: Operation[Any], **options: Unpack[WriteOptions]) -> Operation[Fields]:
+        """Applies an operation of `dayfly.op` whose key is "fst" or "snd"."""
+        part = as_part(operation)
+        if operation.key not in ("fst", "snd"):
+            raise ValueError(f'a pair has "fst" and "snd", not {operation.key!r}')
+        return self._operation(operation.key, part, options)
+
+
+def segment(name: str) -> str:
+    """The name of a key, view or trigger as a segment of a path."""
+    if not isinstance(name, str):
+        raise TypeError(f"a name is a str, not {name!r}")
+    if not 1 <= len(name.encode()) <= _NAME_BYTES_MAX:
+        raise ValueError(f"a name has 1 to {_NAME_BYTES_MAX} bytes")
+    # URL parsers remove the segments "." and "..".
+    return name.replace(".", "%2E") if name in (".", "..") else quote(name, safe="")
+
+
 def _top(body: dict[str, Any]) -> list[Item]:
     return [Item(field["field"], field["type"], field["value"]) for field in body.get("top", [])]
 
@@ -187,6 +218,14 @@ class Handles(Bound[M]):
         """A counter."""
         return PnCounter(self, "pncounter", key, int)
 
+    def bcounter(self, key: str) -> BCounter[M]:
+        """A counter that never falls below zero."""
+        return BCounter(self, "bcounter", key, int)
+
+    def lexcounter(self, key: str) -> PnCounter[M]:
+        """Lasp's lexicographic counter."""
+        return PnCounter(self, "lexcounter", key, int)
+
     def gset(self, key: str) -> GSet[M]:
         """A grow-only set."""
         return GSet(self, "gset", key, list)
@@ -198,6 +237,10 @@ class Handles(Bound[M]):
     def rwset(self, key: str) -> Set[M]:
         """A remove-wins set."""
         return Set(self, "rwset", key, list)
+
+    def twopset(self, key: str) -> Set[M]:
+        """A set in which a removal is final."""
+        return Set(self, "twopset", key, list)
 
     def lwwregister(self, key: str) -> Register[M, Any]:
         """A register in which the last writer wins."""
@@ -228,8 +271,12 @@ class Handles(Bound[M]):
         return Flag(self, "dwflag", key, bool)
 
     def map(self, key: str) -> Map[M]:
-        """A map whose fields have any of these types."""
+        """A map whose fields have any types but `bcounter` and `pair`."""
         return Map(self, "map", key, dict)
+
+    def pair(self, key: str) -> Pair[M]:
+        """Two values of any types but `bcounter` and `pair`."""
+        return Pair(self, "pair", key, dict)
 
 
 op: Handles[None] = Handles(None)

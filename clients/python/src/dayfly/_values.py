@@ -1,6 +1,7 @@
 """What calls take and return."""
 
 import json
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any, Generic, Literal, TypedDict, TypeVar
 
@@ -33,6 +34,27 @@ class Page:
 
     items: list[Item]
     next: str | None
+
+
+@dataclass(frozen=True)
+class ViewInfo:
+    """A view in a listing. `bytes` is its memory at the replica that answered."""
+
+    name: str
+    definition: dict[str, Any]
+    bytes: int
+
+
+@dataclass(frozen=True)
+class TriggerInfo:
+    """How a trigger fares. `id` is the same in every repetition of its call."""
+
+    name: str
+    id: str
+    state: Literal["waiting", "running", "retrying", "done"]
+    attempts: int
+    definition: dict[str, Any]
+    error: str | None = None
 
 
 class _Agreement(TypedDict, total=False):
@@ -82,6 +104,10 @@ def as_part(operation: Operation[Any]) -> dict[str, Any]:
     return {"type": operation.type, **operation.body}
 
 
+def as_batch(operations: Iterable[Operation[Any]]) -> list[dict[str, Any]]:
+    return [{**as_part(operation), "key": operation.key} for operation in operations]
+
+
 def to_json(value: object) -> str:
     return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
 
@@ -92,3 +118,8 @@ def to_item(item: dict[str, Any]) -> Item:
 
 def to_page(body: dict[str, Any]) -> Page:
     return Page([to_item(item) for item in body["values"]], body.get("next"))
+
+
+def to_trigger(body: dict[str, Any]) -> TriggerInfo:
+    error = body.get("error")
+    return TriggerInfo(body["trigger"], body["id"], body["state"], body["attempts"], body["definition"], error)

@@ -1,0 +1,90 @@
+"""Handles of views and triggers."""
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from ._cluster import Request, check_seconds
+from ._drivers import Plan, StreamPlan
+from ._handles import Handle, segment
+from ._methods import Bound, M, call, stream
+from ._values import Operation, TriggerInfo, as_batch, to_json, to_trigger
+
+_Object = Mapping[str, Any]
+
+
+class _Defined(Bound[M]):
+    _list: str
+
+    def __init__(self, owner: Bound[M], name: str) -> None:
+        self.name, self._mode, self._requester = name, owner._mode, owner._requester
+        self._path = f"/v1/{self._list}/{segment(name)}"
+
+    def __repr__(self) -> str:
+        return f"<dayfly {type(self).__name__.lower()} {self.name!r}>"
+
+    @call
+    def delete(self) -> Plan[None]:
+        """Deletes the definition, if there is one."""
+        yield from self._requester.write(Request("DELETE", self._path), {})
+
+    def _define(self, definition: _Object) -> Plan[None]:
+        yield from self._requester.write(Request("PUT", self._path, body=to_json(definition)), {})
+
+
+class View(_Defined[M]):
+    """Its value is a list of rows, or a number. Reads wait while it fills, and are `Refused` if it is not defined."""
+
+    _list = "views"
+
+    @call
+    def define(self, query: _Object) -> Plan[None]:
+        """Takes `{"from": source, "steps": [step, …]}`."""
+        return self._define(query)
+
+    @call
+    def get(self) -> Plan[Any]:
+        """The value."""
+        return (yield from self._requester.send(Request("GET", self._path))).body["value"]
+
+    @call
+    def until(self, bound: float | list[Any], *, timeout: float | None = None) -> Plan[Any]:
+        """Waits for the value to reach a number or contain these rows; else raises NotReached."""
+        timeout = self._requester.cluster.deadline if timeout is None else timeout
+        check_seconds("timeout", timeout)
+        return (yield from self._requester.until(self._path, bound, timeout)).body["value"]
+
+    @stream
+    def watch(self) -> StreamPlan[Any]:
+        """The value, now and after each change."""
+        return self._requester.watch(Request("GET", self._path), lambda body: body["value"])
+
+
+class Trigger(_Defined[M]):
+    """Does one thing, once for each definition, when a key or view has reached a bound."""
+
+    _list = "triggers"
+
+    @call
+    def define(
+        self,
+        when: Handle[Any, Any] | View[Any],
+        until: Any,
+        *,
+        write: Iterable[Operation[Any]] | None = None,
+        call: _Object | None = None,
+        invoke: _Object | None = None,
+    ) -> Plan[None]:
+        """Takes one action: operations of `dayfly.op`, `{"url": …}`, or `{"function": ARN}`."""
+        if not isinstance(when, Handle | View):
+            raise TypeError("when takes the handle of a key or view")
+        actions = {"write": None if write is None else as_batch(write), "call": call, "invoke": invoke}
+        given = {name: action for name, action in actions.items() if action is not None}
+        if len(given) != 1:
+            raise TypeError("give one of write, call and invoke")
+        source = {"view": when.name} if isinstance(when, View) else {"type": when.type, "key": when.key}
+        return self._define({"when": {**source, "until": until}, **given})
+
+    @call
+    def get(self) -> Plan[TriggerInfo]:
+        """Its state and definition. `Refused` if it is not defined."""
+        return to_trigger((yield from self._requester.send(Request("GET", self._path))).body)
