@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::http::Answer;
 use crate::step::Ask;
@@ -13,14 +13,14 @@ pub const CODES: [(u16, &[&str]); 11] = [
     (400, &["bad_json", "bad_request", "bad_key", "unknown_type", "bad_context"]),
     (401, &["no_token", "bad_token"]),
     (403, &["forbidden", "foreign_origin", "foreign_host"]),
-    (404, &["no_such_key", "no_such_path"]),
+    (404, &["no_such_key", "no_such_view", "no_such_trigger", "no_such_path"]),
     (405, &["bad_method"]),
-    (409, &["overflow", "already_set", "needs_upgrade"]),
+    (409, &["overflow", "already_set", "insufficient", "broken_view", "needs_upgrade"]),
     (413, &["payload_too_large", "batch_too_large", "body_too_large", "answer_too_large"]),
     (415, &["bad_content_type"]),
     (422, &["key_reused", "wrong_operation", "bad_value"]),
-    (503, &["not_yet", "busy", "wrong_key", "too_many_waits", "unconfirmed", "no_replica"]),
-    (507, &["store_full"]),
+    (503, &["not_yet", "busy", "no_rights", "wrong_key", "too_many_waits", "unconfirmed", "no_replica"]),
+    (507, &["store_full", "view_too_large"]),
 ];
 
 /// Codes of answers that a host may make without a replica.
@@ -44,6 +44,7 @@ pub fn check_form(answer: &Answer, replica: Option<&str>) -> Result<()> {
         "dayfly-complete is {:?}",
         answer.header("dayfly-complete")
     );
+    ensure!(answer.header("dayfly-lease").is_none(), "the host has passed on an answer that was meant for itself");
     if matches!(answer.status, 204 | 304) {
         ensure!(answer.body.is_empty(), "{} with a body", answer.status);
         return Ok(());
@@ -134,9 +135,16 @@ fn number_at(answer: &Answer, pointer: &str) -> Result<u64> {
     body.pointer(pointer).and_then(Value::as_u64).with_context(|| format!("no number at {pointer} in {body}"))
 }
 
-/// An answer about one key: `key`, `type` and `value`, the first two as in the path, and nothing else but when it ends.
+/// An answer about one key: `key`, `type` and `value`, the first two as in the path, and nothing else but when it ends. Likewise of a view.
 fn check_value(path: &str, answer: &Answer, values: &[Value]) -> Result<()> {
     let path = path.split('?').next().unwrap_or_default();
+    if let Some(view) = path.strip_prefix("/v1/views/") {
+        let body = json_body(answer)?;
+        let expected: Vec<_> =
+            values.iter().map(|value| json!({"view": percent_decode(view), "value": value})).collect();
+        ensure!(expected.contains(&body), "the body is {body} in place of {}", Value::from(expected));
+        return Ok(());
+    }
     let (kind, key) = path
         .strip_prefix("/v1/data/")
         .and_then(|rest| rest.split_once('/'))
@@ -206,13 +214,13 @@ mod tests {
     fn values_are_compared_exactly() {
         let one = answer(200, r#"{"key":"a/b","type":"gset","value":[1.0]}"#);
         let path = "/v1/data/gset/a%2Fb";
-        assert!(check_value(path, &one, &[serde_json::json!([1.0])]).is_ok());
-        assert!(check_value(path, &one, &[serde_json::json!([1])]).is_err(), "1 and 1.0 differ");
-        assert!(check_value("/v1/data/gset/a", &one, &[serde_json::json!([1.0])]).is_err(), "another key");
+        assert!(check_value(path, &one, &[json!([1.0])]).is_ok());
+        assert!(check_value(path, &one, &[json!([1])]).is_err(), "1 and 1.0 differ");
+        assert!(check_value("/v1/data/gset/a", &one, &[json!([1.0])]).is_err(), "another key");
         let more = answer(200, r#"{"key":"a/b","type":"gset","value":[1.0],"more":1}"#);
-        assert!(check_value(path, &more, &[serde_json::json!([1.0])]).is_err(), "one member too many");
-        assert!(holds(&serde_json::json!({"a": {"b": 1, "c": 2}}), &serde_json::json!({"a": {"b": 1}})));
-        assert!(!holds(&serde_json::json!({"a": {"b": 1}}), &serde_json::json!({"a": {"b": 2}})));
+        assert!(check_value(path, &more, &[json!([1.0])]).is_err(), "one member too many");
+        assert!(holds(&json!({"a": {"b": 1, "c": 2}}), &json!({"a": {"b": 1}})));
+        assert!(!holds(&json!({"a": {"b": 1}}), &json!({"a": {"b": 2}})));
     }
 
     #[test]

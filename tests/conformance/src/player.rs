@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-use crate::act::Act;
+use crate::act::{Act, Advance};
 use crate::expectation::{check, check_form, json_body, percent_encode};
 use crate::http::{Answer, Request};
 use crate::scenario::Scenario;
@@ -23,6 +23,10 @@ const PAGES_MAX: usize = 1_000;
 /// Where time passes by itself, expected members may take so long to become known, and are looked for so often.
 const NEWS: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
+
+/// How often a request is made whose answer is to come `eventually`, and the pause between: a minute in all.
+const TRIES: usize = 600;
+const TRY_MS: u64 = 100;
 
 /// Plays the scenario with every seed of the runner, or with that of `DAYFLY_TEST_SEED` alone. The error says which
 /// seed and step it was.
@@ -52,6 +56,7 @@ struct Player {
 impl Player {
     fn step(&mut self, step: &Step) -> Result<()> {
         match step {
+            Step::Ask(ask) if ask.eventually => self.ask_until_right(ask),
             Step::Ask(ask) => self.ask(ask),
             Step::Act(act) => self.act(act),
             Step::Settle(settle) => self.settle(settle),
@@ -76,6 +81,16 @@ impl Player {
         let labels = if to == "*" { self.stage.awake() } else { vec![to.to_owned()] };
         ensure!(!labels.is_empty(), "nobody is awake");
         Ok(labels)
+    }
+
+    fn ask_until_right(&mut self, ask: &Ask) -> Result<()> {
+        for _ in 1..TRIES {
+            if self.ask(ask).is_ok() {
+                return Ok(());
+            }
+            self.stage.act(&Act::Advance(Advance { ms: TRY_MS }))?;
+        }
+        self.ask(ask)
     }
 
     fn ask(&mut self, ask: &Ask) -> Result<()> {
@@ -114,7 +129,7 @@ impl Player {
         let before = if self.stage.is_still() && !confirmed { Some(self.root(label)?) } else { None };
         let answer = self.stage.request(label, request, confirmed)?;
         check_form(&answer, self.stage.name_of(label)?.as_deref()).with_context(|| outline(label, &answer))?;
-        let may_write = matches!(request.method.as_str(), "POST" | "DELETE") && request.path != "/v1/read";
+        let may_write = matches!(request.method.as_str(), "POST" | "PUT" | "DELETE") && request.path != "/v1/read";
         let writes = may_write && answer.status < 400;
         if writes {
             ensure!(answer.header("dayfly-context").is_some(), "a write without context: {}", outline(label, &answer));

@@ -5,9 +5,10 @@ use anyhow::{Context, Result};
 use crate::scenario::{Scenario, parse};
 
 /// The files of `tests/scenarios`, in the order of their names.
-const FILES: [(&str, &str); 21] = [
+const FILES: [(&str, &str); 26] = [
     ("batch.toml", include_str!("../../scenarios/batch.toml")),
     ("bootstrap.toml", include_str!("../../scenarios/bootstrap.toml")),
+    ("bounded.toml", include_str!("../../scenarios/bounded.toml")),
     ("broker.toml", include_str!("../../scenarios/broker.toml")),
     ("checkpoint.toml", include_str!("../../scenarios/checkpoint.toml")),
     ("combining.toml", include_str!("../../scenarios/combining.toml")),
@@ -19,14 +20,18 @@ const FILES: [(&str, &str); 21] = [
     ("frames.toml", include_str!("../../scenarios/frames.toml")),
     ("freeze.toml", include_str!("../../scenarios/freeze.toml")),
     ("keys.toml", include_str!("../../scenarios/keys.toml")),
+    ("lasp.toml", include_str!("../../scenarios/lasp.toml")),
     ("limits.toml", include_str!("../../scenarios/limits.toml")),
     ("maps.toml", include_str!("../../scenarios/maps.toml")),
     ("members.toml", include_str!("../../scenarios/members.toml")),
     ("reads.toml", include_str!("../../scenarios/reads.toml")),
     ("registers.toml", include_str!("../../scenarios/registers.toml")),
     ("repair.toml", include_str!("../../scenarios/repair.toml")),
+    ("repeats.toml", include_str!("../../scenarios/repeats.toml")),
     ("requests.toml", include_str!("../../scenarios/requests.toml")),
     ("sets.toml", include_str!("../../scenarios/sets.toml")),
+    ("triggers.toml", include_str!("../../scenarios/triggers.toml")),
+    ("views.toml", include_str!("../../scenarios/views.toml")),
 ];
 
 /// Every scenario.

@@ -44,6 +44,9 @@ pub struct Ask {
     /// Has the host await the broker's confirmation first, as it usually does.
     #[serde(default)]
     pub confirmed: bool,
+    /// Asks again until the answer is as expected: for what replicas do by themselves, at a time of their choice.
+    #[serde(default)]
+    pub eventually: bool,
     /// The expected status.
     pub status: u16,
     /// The expected `value` of an answer `{"key","type","value"}`, as JSON; key and type are those of the path.
@@ -132,9 +135,10 @@ pub struct Traffic {
 type Read = fn(toml::Table) -> Result<Step>;
 
 /// Each verb with how its step is read. A step has exactly one of them.
-const VERBS: [(&str, Read); 29] = [
+const VERBS: [(&str, Read); 30] = [
     ("get", |table| asks(table, "get")),
     ("post", |table| asks(table, "post")),
+    ("put", |table| asks(table, "put")),
     ("delete", |table| asks(table, "delete")),
     ("request", |table| asks(table, "request")),
     ("start", |table| Ok(act(Act::Start(Box::new(table.try_into()?))))),

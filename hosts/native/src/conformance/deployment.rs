@@ -1,5 +1,6 @@
 //! Any deployment as clients see it: one URL, and behind it replicas that answer as they come.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -15,7 +16,7 @@ use dayfly_conformance::step::{Ask, Step};
 use dayfly_conformance::text::{Text, Variables};
 use serde_json::{Value, json};
 
-use super::own_keys::OwnKeys;
+use super::own_keys::{CATALOGS, OwnKeys, catalog_and_name};
 use crate::client::access::Access;
 use crate::client::server::{Agents, Silence, send};
 
@@ -50,12 +51,22 @@ pub struct Deployment {
     pub run: String,
     /// The context of what the last stage has written, which outlives it.
     token: Mutex<Option<String>>,
+    /// The paths of the views and triggers that may be defined.
+    defined: Mutex<BTreeSet<String>>,
 }
 
 impl Deployment {
     pub fn new(url: &str, access: Access, patience: Duration, run: String) -> Self {
         let agents = Agents::patient(patience, CONNECT_MAX.min(patience), &access);
-        Self { agents, base: url.trim_end_matches('/').to_owned(), access, patience, run, token: Mutex::default() }
+        Self {
+            agents,
+            base: url.trim_end_matches('/').to_owned(),
+            access,
+            patience,
+            run,
+            token: Mutex::default(),
+            defined: Mutex::default(),
+        }
     }
 
     pub fn ask(&self, request: &Request) -> Result<Answer, Silence> {
@@ -75,6 +86,24 @@ impl Deployment {
 
     fn token(&self) -> MutexGuard<'_, Option<String>> {
         self.token.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn defined(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.defined.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn delete_definitions(&self, after: Option<&str>) -> Result<()> {
+        let mut defined = self.defined();
+        while let Some(path) = defined.first().cloned() {
+            let delete = Request { method: "DELETE".into(), path, ..Request::default() };
+            let mut answer = self.ask_patiently(&with_token(&delete, after))?;
+            if is_full(&answer) {
+                answer = self.ask_patiently(&delete)?;
+            }
+            ensure!(matches!(answer.status, 204 | 503), "DELETE {}: {}", delete.path, answer.status);
+            defined.pop_first();
+        }
+        Ok(())
     }
 
     fn ask_patiently(&self, request: &Request) -> Result<Answer, Silence> {
@@ -97,6 +126,8 @@ impl Deployment {
     /// Deletes every key that begins with this and gives their number. `after` is what has been written to them, as far as
     /// is known. Whether the deployment has any left is asked twice, of whoever answers. After an error some may be left.
     pub fn delete_keys(&self, prefix: &str, after: Option<&str>) -> Result<u64> {
+        // First, or a trigger could write again.
+        self.delete_definitions(after)?;
         let mut token = after.map(str::to_owned);
         let (mut deleted, mut empty) = (0, 0);
         for _ in 0..LISTINGS_MAX {
@@ -216,6 +247,9 @@ fn refuses(step: &Step) -> Option<&'static str> {
         Step::Ask(ask) if tells_of_itself(ask) => {
             return Some("what a replica tells of itself depends on what else it serves");
         }
+        Step::Ask(ask) if ask.path.string(&Variables::new()).is_ok_and(|path| CATALOGS.contains(&&*path)) => {
+            return Some("the deployment may have views and triggers of its own");
+        }
         Step::Settle(settle) if settle.quiet => return Some("clients cannot tell who is quiet"),
         Step::Ask(_) | Step::Settle(_) => return None,
         Step::Members(_) => return Some("which replicas there are is up to the deployment"),
@@ -291,10 +325,15 @@ impl Stage for DeploymentStage {
         let outward = self.keys.outward(request);
         let token = self.deployment.token().clone();
         let asked = with_token(&outward, token.as_deref());
+        let defines = request.method == "PUT" && catalog_and_name(&request.path).is_some();
+        let is_new = defines && self.deployment.defined().insert(outward.path.clone());
         let mut answer = self.deployment.ask_patiently(&asked)?;
         if asked != outward && is_full(&answer) {
             thread::sleep(SPREAD);
             answer = self.deployment.ask_patiently(&outward)?;
+        }
+        if is_new && (400..500).contains(&answer.status) {
+            self.deployment.defined().remove(&outward.path);
         }
         if let Some(token) = answer.header("dayfly-context") {
             *self.deployment.token() = Some(token.to_owned());

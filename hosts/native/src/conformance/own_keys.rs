@@ -1,5 +1,5 @@
 //! A name space of a run's own: each scenario finds an empty database, whatever the deployment holds, and what it leaves
-//! can be told apart and deleted. Keys get a prefix on their way out and lose it in answers.
+//! can be told apart and deleted. Keys, views and triggers get a prefix on their way out and lose it in answers.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +14,9 @@ use crate::client::path;
 const KEY_BYTES_MAX: usize = 1_024;
 
 const DATA: &str = "/v1/data/";
+
+/// Where views and triggers are listed. Each of them is one segment below.
+pub const CATALOGS: [&str; 2] = ["/v1/views", "/v1/triggers"];
 
 /// Keys below a prefix, as one scenario sees them without it.
 pub struct OwnKeys {
@@ -36,6 +39,12 @@ impl OwnKeys {
             && let Ok(operations) = serde_json::from_slice::<Vec<Members>>(&request.body)
         {
             outward.body = self.outward_batch(&operations).into_bytes();
+        } else if let Some((catalog, name)) = catalog_and_name(&request.path) {
+            outward.path = format!("{catalog}/{}", self.outward_segment(name));
+            if let Ok(mut definition) = serde_json::from_slice(&request.body) {
+                self.outward_definition(&mut definition);
+                outward.body = definition.to_string().into_bytes();
+            }
         } else if matches!(&*request.path, "/v1/keys" | "/v1/data") {
             outward.query = self.outward_query(&request.query);
         }
@@ -45,6 +54,10 @@ impl OwnKeys {
     /// What the scenario would see if there were no prefix.
     pub fn inward(&self, answer: Answer) -> Answer {
         let Ok(mut body) = answer.json() else { return answer };
+        if body.get("view").or(body.get("trigger")).is_some() {
+            // Names may stand anywhere in rows and definitions.
+            return Answer { body: body.to_string().replace(&self.prefix, "").into_bytes(), ..answer };
+        }
         let own_key = |key: &mut Value| {
             if let Some(known) = key.as_str().and_then(|name| self.known.get(name)) {
                 *key = Value::String(known.clone());
@@ -107,6 +120,21 @@ impl OwnKeys {
         format!("[{}]", objects.join(","))
     }
 
+    fn outward_definition(&self, definition: &mut Value) {
+        match definition {
+            Value::Array(items) => items.iter_mut().for_each(|item| self.outward_definition(item)),
+            Value::Object(members) => {
+                for (name, value) in members {
+                    match (name.as_str(), value) {
+                        ("key" | "view" | "prefix", Value::String(text)) => text.insert_str(0, &self.prefix),
+                        (_, value) => self.outward_definition(value),
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
     fn outward_query(&self, query: &str) -> String {
         let given: Vec<&str> = query.split('&').filter(|part| !part.is_empty()).collect();
         let mut parts = Vec::new();
@@ -119,6 +147,11 @@ impl OwnKeys {
         }));
         parts.join("&")
     }
+}
+
+/// Of the path of a view or a trigger.
+pub fn catalog_and_name(path: &str) -> Option<(&str, &str)> {
+    path.rsplit_once('/').filter(|(catalog, _)| CATALOGS.contains(catalog))
 }
 
 fn kind_and_key(path: &str) -> Option<(&str, &str)> {
