@@ -200,6 +200,17 @@ impl View {
         value::of_key(data_type, &cells)
     }
 
+    /// Whether a baseline of this key may be subtracted from a total that has started again, since dots of its writer are missing of
+    /// which one may be the restart marker.
+    pub fn may_lack_a_restart(&self, name: &str, data_type: DataType) -> bool {
+        self.of_cell(&Cell::of_key(name, data_type).baselines()).any(|(_, fact)| match fact.content {
+            Content::Baseline(_, Dot { writer, seq }, _) => {
+                (seq.0 + 1..self.tail(writer)).any(|seq| !self.has_seen(Dot { writer, seq: Seq(seq) }))
+            }
+            _ => false,
+        })
+    }
+
     /// Takes in what a write of this replica's own did.
     pub fn write(
         &mut self,

@@ -108,7 +108,8 @@ pub enum Kind {
 
 /// Lets two replicas with this stock that differ in so many scattered entries come to agree. Gives what that took.
 pub fn reconcile(stock: Stock, kind: Kind, differences: u64) -> Result<Repairs> {
-    let mut cluster = Cluster::new(1, Plan::calm(), &CoreMaker);
+    // As by default: a replica that holds folding back says so in each frame.
+    let mut cluster = Cluster::new(1, Plan { folds: true, ..Plan::calm() }, &CoreMaker);
     let none = BTreeSet::new();
     let half = differences / 2;
     let [(unseen_a, gone_a), (unseen_b, gone_b)] = match kind {

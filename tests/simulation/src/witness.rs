@@ -290,7 +290,7 @@ impl Witness {
             let Operation { name, data_type, .. } = &operations[0];
             let view = &self.minds[scene.node].view;
             let expected = view.read(name, *data_type).unwrap_or_else(|| value::of_nothing(*data_type));
-            self.compare_value(name, *data_type, response, &expected)?;
+            self.compare_value(scene.node, name, *data_type, response, &expected)?;
         }
         Ok(write)
     }
@@ -430,13 +430,14 @@ impl Witness {
         let expected = self.minds[node].view.read(name, data_type);
         match (response.status, expected) {
             (404, None) => Ok(()),
-            (200, Some(expected)) => self.compare_value(name, data_type, response, &expected),
+            (200, Some(expected)) => self.compare_value(node, name, data_type, response, &expected),
             (status, expected) => bail!("{name} of {} reads with {status}, not {expected:?}", data_type.name()),
         }
     }
 
     fn compare_value(
         &self,
+        node: usize,
         name: &str,
         data_type: DataType,
         response: &Response,
@@ -448,7 +449,7 @@ impl Witness {
             "{name} of {} reads {body}, not {expected}",
             data_type.name()
         );
-        if data_type.is_counter() && !expected.is_null() {
+        if data_type.is_counter() && !expected.is_null() && !self.minds[node].view.may_lack_a_restart(name, data_type) {
             let value = expected.as_i64().map(i128::from).or(expected.as_u64().map(i128::from));
             let (low, high) = self.history.bounds(name, data_type);
             let within = value.is_some_and(|value| (low..=high).contains(&value));

@@ -17,7 +17,8 @@ const STOCK: Stock = Stock { writers: 100, each: 1_000 };
 
 /// The bytes of the frames in which two replicas that are equal tell each other so.
 fn compare_equal() -> (u64, Repairs) {
-    let mut cluster = cluster(Plan::calm());
+    // As by default: a replica that holds folding back says so in each frame.
+    let mut cluster = cluster(Plan { folds: true, ..Plan::calm() });
     let none = BTreeSet::new();
     let ids = ["a", "b"].map(|name| cluster.start_stocked(name, STOCK, &none, &none).expect("a start"));
     ids.iter().for_each(|id| drop(cluster.wake(*id, LEASE_MS).expect("a wake")));

@@ -46,7 +46,12 @@ fn of_those_who_want_the_last_rights_as_many_get_them_as_there_are() {
     for seed in 0..40 {
         let mut plan = Plan { lateness: 300, late_ms: 30, confirm_ms: 10, ..plan() };
         plan.config.combine_above = [32, 0][seed as usize % 2];
-        let (mut world, nodes) = shop::<4>(seed, plan, 3);
+        let (mut world, nodes) = shop::<4>(seed, plan, 7);
+        // A first decrement waits for peers, which would hide the race.
+        nodes.into_iter().for_each(|node| assert_eq!(world.sell(node, 1), 200));
+        world.pass(1_000);
+        // With slow hosts a confirmation overtakes the leases in the inbox.
+        world.cluster.plan.poll_ms = [3, 3, 100][seed as usize % 3];
         let tickets = [nodes, nodes].concat().into_iter().map(|node| world.send(node, by(-1))).collect::<Vec<_>>();
         let mut statuses: Vec<u16> = tickets.into_iter().map(|ticket| world.status_of(ticket)).collect();
         statuses.sort_unstable();
@@ -157,7 +162,7 @@ fn a_decrement_that_arrives_after_its_writer_was_folded_frees_no_rights() {
 
 #[test]
 fn a_repeated_increment_is_not_sold_twice() {
-    let (mut world, [a, b, c]) = World::new(1, plan());
+    let (mut world, [c, a, b]) = World::new(1, plan());
     for node in [a, b] {
         world.write(node, keyed(by(5), "delivery"));
     }

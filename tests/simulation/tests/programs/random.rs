@@ -52,8 +52,8 @@ struct Trigger {
 struct Storm {
     world: World,
     chance: Chance,
-    /// Whether inboxes overflow. The founder then never stops: some replica that has missed nothing must answer.
-    floods: bool,
+    /// Whether inboxes overflow, or are deleted at a farewell. The founder then never stops: one that has missed nothing must answer.
+    drops: bool,
     /// Whether publishes fail. Increments are not repeated then: one whose frame is lost, with its idempotency key, comes with its writer's
     /// next total and counts twice for good.
     fails: bool,
@@ -89,7 +89,7 @@ impl Storm {
         plan.config.burst_ms = draw(&[0, 5, 100]) as u32;
         plan.config.retention_ms = draw(&[plan.config.retention_ms, SHORT_RETENTION_MS]);
         plan.config.log_bytes = draw(&[0, 0, 16 << 20]);
-        let (floods, fails) = (draw(&[0, 0, 0, 1]) == 1, plan.failure > 0 || draw(&[0, 1]) == 1);
+        let (drops, fails) = (draw(&[0, 1]) == 1, plan.failure > 0 || draw(&[0, 1]) == 1);
         let (mut world, [_, _, _]) = World::new(seed, plan);
         world.write(
             FOUNDER,
@@ -98,7 +98,7 @@ impl Storm {
         Self {
             world,
             chance,
-            floods,
+            drops,
             fails,
             open: BTreeMap::new(),
             numbers_applied: BTreeSet::new(),
@@ -141,9 +141,7 @@ impl Storm {
                     }
                 }
             }
-            98 if self.floods && !self.away.is_empty() && !self.away.contains_key(&FOUNDER) => {
-                self.world.flood(FOUNDER)
-            }
+            98 if self.drops && !self.away.is_empty() && !self.away.contains_key(&FOUNDER) => self.world.flood(FOUNDER),
             _ => {}
         }
         // Mostly so little that the next step falls into the midst of a protocol.
@@ -187,8 +185,8 @@ impl Storm {
 
     fn strike(&mut self, id: NodeId) {
         let fault = pick(&mut self.chance, &Fault::ALL);
-        let is_spared = id == FOUNDER && (self.floods || matches!(fault, Fault::Kill | Fault::Leave));
-        if is_spared || (fault == Fault::CutOff && !self.fails) {
+        let is_spared = id == FOUNDER && (self.drops || fault == Fault::Kill);
+        if is_spared || (fault == Fault::CutOff && !self.fails) || (fault == Fault::Leave && !self.drops) {
             return;
         }
         let most_ms =
