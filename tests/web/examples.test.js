@@ -43,6 +43,18 @@ test("the feature flag reaches a running service", async (t) => {
   }
 });
 
+test("advertisements are withdrawn at their bound, at three nodes", async (t) => {
+  const urls = (await nodes(t, 3)).map(({ url }) => url);
+  const shown = async (variant) =>
+    (await run(node, [`advertisements/${variant}.js`, ...urls])).match(/\d+/g).map(Number);
+  const counts = await shown("lasp");
+  assert.deepEqual(
+    counts.map((count) => Math.min(count, 10)),
+    [10, 10, 10, 0],
+  );
+  assert.deepEqual(await shown("bounded"), [10, 10, 10, 0]);
+});
+
 test("the presence page outlives a replica, and drops who has left", async (t) => {
   const [first, second] = await nodes(t, 2);
   const [site, open] = [await serveFolder(t, cwd), await browse(t)];

@@ -39,21 +39,24 @@ test("the page", async (t) => {
   await t.test("changes every type, and keeps every digit", async () => {
     for (const [types, operation, argument, value = argument] of [
       ["gcounter", "increment", "18446744073709551615"],
-      ["pncounter", "decrement", "2", "-2"],
-      ["gset orset rwset", "add", "[1,1.0]"],
-      ["orset rwset", "remove", "[1.0]", "[1]"],
+      ["pncounter lexcounter", "decrement", "2", "-2"],
+      ["bcounter", "increment", "3"],
+      ["bcounter", "decrement", "2", "1"],
+      ["gset orset rwset twopset", "add", "[1,1.0]"],
+      ["orset rwset twopset", "remove", "[1.0]", "[1]"],
       ["lwwregister ivar maxregister minregister", "set", "0.12345678901234567890123"],
       ["mvregister", "set", "null", "[null]"],
       ["ewflag", "enable", "", "true"],
       ["dwflag", "disable", "", "false"],
       ["map", "update", '{"a":{"type":"gcounter","increment":1}}', '{"a":{"gcounter":1}}'],
+      ["pair", "snd", '{"type":"gset","add":[1]}', '{"snd":{"gset":[1]}}'],
     ]) {
       for (const type of types.split(" ")) {
         await apply(page, type, "..", operation, argument);
         await shows(page, "#value", value);
       }
     }
-    assert.equal(await db.count({ prefix: ".." }), 13);
+    assert.equal(await db.count({ prefix: ".." }), 17);
   });
 
   await t.test("explains bad input", async () => {
@@ -61,6 +64,16 @@ test("the page", async (t) => {
     await shows(page, "#editor-error", /not JSON. An example/);
     await apply(page, "gcounter", "bad", "increment", "-1");
     await shows(page, "#editor-error", /operation 0/);
+    await apply(page, "bcounter", "..", "decrement", "2");
+    await shows(page, "#editor-error", /has 1, which is less than 2/);
+  });
+
+  await t.test("asks before it unlocks", async () => {
+    const asked = [];
+    page.once("dialog", (dialog) => (asked.push(dialog.message()), dialog.accept()));
+    await apply(page, "bcounter", "..", "unlock");
+    await shows(page, "#done", "Applied.");
+    assert.match(asked.join(), /taken twice/);
   });
 
   await t.test("sets and shows an expiry", async () => {

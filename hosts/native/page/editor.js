@@ -5,13 +5,17 @@ import { db, report } from "./access.js";
 import { $, setText } from "./dom.js";
 
 const ELEMENTS = '["anna", "ben"]';
+const SIDE = '{"type": "gcounter", "increment": 1}';
 /** The operations of each type, with an example of the argument if there is one. */
 const TYPES = {
   gcounter: { increment: "1" },
   pncounter: { increment: "1", decrement: "1" },
+  bcounter: { increment: "1", decrement: "1", unlock: "" },
+  lexcounter: { increment: "1", decrement: "1" },
   gset: { add: ELEMENTS },
   orset: { add: ELEMENTS, remove: ELEMENTS },
   rwset: { add: ELEMENTS, remove: ELEMENTS },
+  twopset: { add: ELEMENTS, remove: ELEMENTS },
   lwwregister: { set: '"text"' },
   mvregister: { set: '"text"' },
   maxregister: { set: "42" },
@@ -20,6 +24,7 @@ const TYPES = {
   ewflag: { enable: "", disable: "" },
   dwflag: { enable: "", disable: "" },
   map: { update: '{"pears": {"type": "pncounter", "increment": 1}}', remove: '["pears"]' },
+  pair: { fst: SIDE, snd: SIDE },
 };
 const SHOWN_CHARS_MAX = 200_000;
 const TYPING_MS = 200;
@@ -37,7 +42,8 @@ $("type").onchange = () => select($("type").value, current.key);
 $("operation").onchange = showArgument;
 $("editor").onsubmit = (event) => {
   event.preventDefault();
-  write(operation, "Applied.");
+  const warning = "Free the locked rights? If the replica that leased them still lives, they may be taken twice.";
+  if ($("operation").value !== "unlock" || confirm(warning)) write(operation, "Applied.");
 };
 $("delete").onclick = () => {
   if ($("key").reportValidity() && confirm(`Delete the ${current.type} ${stringify(current.key)} on all replicas?`)) {
