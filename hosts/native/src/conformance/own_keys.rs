@@ -120,13 +120,14 @@ impl OwnKeys {
         format!("[{}]", objects.join(","))
     }
 
-    fn outward_definition(&self, definition: &mut Value) {
+    fn outward_definition(&mut self, definition: &mut Value) {
         match definition {
             Value::Array(items) => items.iter_mut().for_each(|item| self.outward_definition(item)),
             Value::Object(members) => {
                 for (name, value) in members {
                     match (name.as_str(), value) {
-                        ("key" | "view" | "prefix", Value::String(text)) => text.insert_str(0, &self.prefix),
+                        ("key", Value::String(key)) => *key = self.outward_key(key),
+                        ("view" | "prefix", Value::String(text)) => text.insert_str(0, &self.prefix),
                         (_, value) => self.outward_definition(value),
                     }
                 }
