@@ -38,6 +38,10 @@ impl Replica {
             self.former_totals.hear(chunk, &self.store);
         }
         self.counts.shares += 1;
+        if self.repair.is_partial() && from.root == self.store.root() {
+            // A combiner compares no roots, so nothing else would show that a repair which it gave up has left nothing out.
+            self.repair.agree(from.name(), from.complete, turn.now);
+        }
     }
 
     pub(in crate::replica) fn take_combined(
