@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::thread;
+use std::{env, thread};
 
 use anyhow::{Context, Result};
 use serde_json::Value;
@@ -17,10 +17,19 @@ pub struct LocalCluster {
 
 impl LocalCluster {
     pub fn start(program: &Path, arguments: &[&str]) -> Result<Self> {
-        let mut up = Command::new(program);
         // Nothing of this environment may help it.
-        up.env_clear().args(["up", "--json", "--listen", "127.0.0.1:0"]).args(arguments).stdout(Stdio::piped());
-        let process = up.spawn().with_context(|| format!("cannot run {}", program.display()))?;
+        Self::run(Command::new(program).env_clear(), arguments)
+    }
+
+    /// Has the program compile its component into the user's cache. Else the first tests would all do so at once, and run out of time.
+    pub fn fill_cache(program: &Path) -> Result<()> {
+        let places = ["HOME", "XDG_CACHE_HOME"].into_iter().filter_map(|name| Some((name, env::var_os(name)?)));
+        Self::run(Command::new(program).env_clear().envs(places), &[]).map(drop)
+    }
+
+    fn run(up: &mut Command, arguments: &[&str]) -> Result<Self> {
+        up.args(["up", "--json", "--listen", "127.0.0.1:0"]).args(arguments).stdout(Stdio::piped());
+        let process = up.spawn().with_context(|| format!("cannot run {}", up.get_program().display()))?;
         let mut cluster = Self { process, address: String::new() };
         let mut lines = BufReader::new(cluster.process.stdout.take().context("a piped output is there")?);
         let mut first = String::new();

@@ -15,8 +15,9 @@ use crate::faketime;
 use crate::garage;
 use crate::harness::{self, TestProgram};
 use crate::lambda::{Architecture, Packager};
+use crate::local::LocalCluster;
 use crate::matrix::{self, Matrix};
-use crate::program;
+use crate::program::{self, Program};
 use crate::rabbitmq::{Nodes, RabbitMq};
 use crate::spin::{self, Application};
 use crate::tally::{LineCounter, Tally};
@@ -164,8 +165,9 @@ impl<'a> Suite<'a> {
                 let mut test = workspace.cargo();
                 brokers[0].announce_to(&mut test);
                 let tested = suite.tests(test.args(["test", "--no-fail-fast", "--package", "dayfly-spin"]));
+                let filled = LocalCluster::fill_cache(Program::built(workspace).path());
                 let packaged = packaged.join().unwrap_or_else(|_| Err(anyhow!("the package was not made: a bug")));
-                tested.and(packaged)
+                tested.and(filled).and(packaged)
             })
         })?;
         let lint = || {
