@@ -11,8 +11,8 @@ CONTEXT_OF_AN_EMPTY_READ = "01-01-"
 EXPECTED = {
     400: r"(limit\)|fields and top) exclude each other|after takes the next|a key takes 1 to 1024 bytes, not \d{4}"
     r"|a bcounter is deleted whole|until of this view takes|has no bound to reach|until of an? \w+ takes"
-    r"|a trigger cannot decrement a bcounter|a definition takes at most|the URL (must|has)|a call cannot have the header"
-    r"|takes a text in printable ASCII",
+    r"|a trigger cannot decrement a bcounter|a definition takes at most|the URL (must|has)"
+    r"|a call cannot have the header|takes a text in printable ASCII",
     422: r"expires_at is over|a field's name takes 1 to 1024 bytes, not \d{4}",
     503: r"the value has not reached until",
 }
