@@ -89,11 +89,11 @@ test("a cluster", async (t) => {
     const [reached, big] = [total.until(5), 2n ** 53n + 1n];
     await db.gcounter("v/1").increment(big);
     assert.deepEqual([await total.get(), await reached, (await watch.next()).value], [big, big, big]);
-    await watch.return();
     const views = await all(db.views({ limit: 1 }));
     assert.deepEqual([views[0].view, views[0].definition, views[1].view], ["a/b é", definition, "least"]);
     await total.delete();
     await assert.rejects(total.get(), { status: 404, code: "no_such_view" });
+    await assert.rejects(watch.next(), { code: "no_such_view" });
     await assert.rejects(total.watch().next(), { code: "no_such_view" });
     await assert.rejects(total.define({ from: {} }), { outcome: "refused" });
     await assert.rejects(total.define("{}"), TypeError);

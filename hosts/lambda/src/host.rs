@@ -170,6 +170,7 @@ impl Host {
             (304, None) => [RETRY_AT_ONCE, COMMENT].concat(),
             // The replica is still being filled, or busy. A browser that gets another status than 200 never asks again.
             (200 | 503, None) => [RETRY, COMMENT].concat(),
+            _ if answer.headers.iter().any(|(name, _)| name == "dayfly-complete") => [RETRY, COMMENT].concat(),
             _ => return Ok(answer),
         };
         answer.status = 200;

@@ -112,7 +112,7 @@ pub async fn stream<H: House>(
         Some(mut watched) => watched.next().await.map(|first| (first, watched)),
         None => None,
     };
-    if let Some((first, _)) = begun.as_ref().filter(|(first, _)| !matches!(first.status, 200 | 503)) {
+    if let Some((first, _)) = begun.as_ref().filter(|(first, _)| is_refused(first)) {
         return Ok(response_of((**first).clone()));
     }
     // One event waits for a slow client; what comes meanwhile is left out, but for the last.
@@ -140,6 +140,11 @@ pub async fn stream<H: House>(
         }
     }
     Ok(response)
+}
+
+/// A replica that is still being filled may yet get the view that it lacks.
+fn is_refused(answer: &contract::Response) -> bool {
+    !matches!(answer.status, 200 | 503) && answer.headers.iter().all(|(name, _)| name != "dayfly-complete")
 }
 
 /// A client that follows a read.
@@ -187,11 +192,12 @@ impl<H: House> Stream<H> {
         }
     }
 
-    /// Sends an answer that the client does not have; whether it is still there.
+    /// Sends an answer that the client does not have; whether the stream goes on.
     async fn tell(&mut self, answer: &contract::Response) -> bool {
         match news(answer.status, &answer.headers, &answer.body, &mut self.last) {
             Some(event) => self.events.send(Bytes::from(event)).await.is_ok(),
-            None => true,
+            // Its client connects again, and hears why: its view was deleted, say.
+            None => !is_refused(answer),
         }
     }
 

@@ -50,7 +50,7 @@ pub async fn stream(
     let ends_ms = waits.valid_for.map_or(u64::MAX, |left| now_ms().saturating_add(millis(left)));
     let first = host.answer(&request).await;
     // What passes is waited for: a browser that gets another status than 200 never asks again.
-    if !matches!(first.status, 200 | 503) {
+    if is_refused(&first) {
         return Stream::Refused(show(first));
     }
     // What a slow client has not taken is replaced by a newer event, but never by a comment.
@@ -62,7 +62,7 @@ pub async fn stream(
         let _busy = busy;
         let (mut answer, mut last, mut comment_at_ms) = (first, waits.last_event, 0);
         let mut next = RETRY.to_vec();
-        while !told.is_closed() && now_ms() < ends_ms {
+        while !told.is_closed() && now_ms() < ends_ms && !is_refused(&answer) {
             if let Some(event) = news(answer.status, &answer.headers, &answer.body, &mut last) {
                 next.extend(event);
             } else if next.is_empty() && waiting.borrow().is_empty() && now_ms() >= comment_at_ms {
@@ -90,6 +90,11 @@ pub async fn stream(
         }
     }
     Stream::Begun(response.into_response())
+}
+
+/// A replica that is still being filled may yet get the view that it lacks.
+fn is_refused(answer: &Answer) -> bool {
+    !matches!(answer.status, 200 | 503) && answer.headers.iter().all(|(name, _)| name != "dayfly-complete")
 }
 
 impl IntoResponse for Stream {
