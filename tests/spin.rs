@@ -417,13 +417,14 @@ fn the_manifest_passes_on_what_it_declares_and_is_of_this_component() -> Result<
         let component = &manifest["component"]["dayfly"];
         let passed_on = component["variables"].as_table().context("variables of the component")?;
         let declared = manifest["variables"].as_table().context("variables")?;
+        let allowed = component["allowed_outbound_hosts"].as_array().context("allowed hosts")?;
         for (name, variable) in declared {
             let required = variable.get("required").is_some_and(|required| required.as_bool() == Some(true));
             ensure!(required != variable.get("default").is_some_and(toml::Value::is_str), "{name}: {variable}");
             ensure!(variable["description"].as_str().is_some_and(|text| text.len() > 5), "{name}: {variable}");
             let template = format!("{{{{ {name} }}}}");
             let is_used = passed_on.get(name).is_some_and(|value| value.as_str() == Some(&*template))
-                || component["allowed_outbound_hosts"][0].as_str().is_some_and(|host| host.contains(&template));
+                || allowed.iter().any(|host| host.as_str().is_some_and(|host| host.contains(&template)));
             ensure!(is_used, "nothing uses {name}");
         }
         ensure!(declared["broker"]["secret"].as_bool() == Some(true), "the broker's URL holds a password");
