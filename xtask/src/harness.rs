@@ -17,9 +17,11 @@ use crate::tally::{LineCounter, Tally};
 use crate::workspace::Workspace;
 
 /// No program takes as long, unless it hangs.
-const PROGRAM_MAX: Duration = Duration::from_secs(900);
+const PROGRAM_MAX: Duration = Duration::from_secs(1_500);
 /// They take longest, so they begin first: else one of them would run alone at the end.
-const LONGEST: [&str; 5] = ["conformance", "restart", "keeper", "mixed", "keep"];
+const LONGEST: [&str; 4] = ["conformance", "restart", "keeper", "keep"];
+/// It comes last, when the machine is nearly idle: beside the scenarios its broker may take longer to start than its retention lasts.
+const LAST: &str = "mixed";
 
 /// A program that cargo has built of tests.
 #[derive(Debug, PartialEq, Eq)]
@@ -37,7 +39,8 @@ impl TestProgram {
         let messages = command::capture(cargo_build.args(["--tests", "--message-format", "json-render-diagnostics"]))?;
         let mut programs: Vec<Self> = messages.lines().filter_map(Self::of_message).collect();
         ensure!(!programs.is_empty(), "cargo has built no tests");
-        let place = |program: &Self| LONGEST.iter().position(|name| *name == program.name).unwrap_or(LONGEST.len());
+        let other = |program: &Self| LONGEST.len() + usize::from(program.name == LAST);
+        let place = |program: &Self| LONGEST.iter().position(|name| *name == program.name).unwrap_or(other(program));
         programs.sort_by(|one, other| (place(one), &one.name).cmp(&(place(other), &other.name)));
         Ok(programs)
     }

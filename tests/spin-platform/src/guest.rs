@@ -58,11 +58,22 @@ pub struct Template {
     tally: Arc<Tally>,
 }
 
-/// The machine code of a component, from this folder, or compiled and left there.
-fn component_of(engine: &Engine, composed: &[u8], folder: &Path) -> Result<Component> {
+/// The machine code of an application, from this folder, or composed, compiled and left there. It is named for its parts, since
+/// composing alone takes seconds.
+fn component_of(
+    engine: &Engine,
+    source: Vec<u8>,
+    dependencies: &BTreeMap<String, Vec<u8>>,
+    folder: &Path,
+) -> Result<Component> {
     let mut made_for = DefaultHasher::new();
     engine.precompile_compatibility_hash().hash(&mut made_for);
-    let name: String = Sha256::digest(composed).iter().map(|byte| format!("{byte:02x}")).collect();
+    let mut parts = Sha256::new_with_prefix(&source);
+    for (name, bytes) in dependencies {
+        parts.update(name);
+        parts.update(bytes);
+    }
+    let name: String = parts.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
     let path = folder.join(format!("{name}-{:016x}.cwasm", made_for.finish()));
     fs::create_dir_all(folder)?;
     // Tests start many platforms at once. One compiles, and the others wait for it.
@@ -73,7 +84,7 @@ fn component_of(engine: &Engine, composed: &[u8], folder: &Path) -> Result<Compo
     if !path.exists() {
         // Renamed into place, since the process may be killed meanwhile.
         let own = path.with_extension(std::process::id().to_string());
-        fs::write(&own, engine.precompile_component(composed).map_err(told)?)?;
+        fs::write(&own, engine.precompile_component(&compose(source, dependencies)?).map_err(told)?)?;
         fs::rename(&own, &path)?;
     }
     // SAFETY: only this program writes there, whole files, each named for what it was made of and for.
@@ -98,11 +109,11 @@ impl Template {
             std::fs::read(&path).map_err(|error| anyhow!("{}: {error}", path.display()))
         };
         let dependencies = application.dependencies.iter().map(|(name, file)| Ok((name.clone(), read(file)?)));
-        let composed = compose(read(&application.source)?, &dependencies.collect::<Result<_>>()?)?;
+        let (source, dependencies) = (read(&application.source)?, dependencies.collect::<Result<_>>()?);
         let engine = engine().map_err(told)?;
         let component = match compiled {
-            Some(folder) => component_of(&engine, &composed, folder)?,
-            None => Component::new(&engine, composed).map_err(told)?,
+            Some(folder) => component_of(&engine, source, &dependencies, folder)?,
+            None => Component::new(&engine, compose(source, &dependencies)?).map_err(told)?,
         };
         let mut linker = Linker::new(&engine);
         link(&mut linker).map_err(told)?;
