@@ -176,7 +176,8 @@ impl LocalPlatform {
                 error!(replica = name, "lost: {ended}");
             }
         }
-        let was_last = slot.complete && !state.slots.values().any(|slot| slot.complete) && !state.closed;
+        // By their own reports, as when this one was let die: those noted here may lag.
+        let was_last = slot.complete && !state.slots.values().any(Slot::is_complete) && !state.closed;
         state.counted.complete_losses += u64::from(was_last);
         if state.slots.is_empty() && !state.closed {
             state.counted.extinctions += 1;
