@@ -32,7 +32,7 @@ pub const BUNDLE_BYTES_MAX: usize = 384 << 10;
 const SEPARATORS: [char; 2] = [':', '/'];
 /// How many frames of writes may stand by themselves before they are bundled.
 pub const WRITES_MAX: usize = 32;
-/// By how many bytes what is stored may exceed twice a large state before all of it is written anew.
+/// By how many bytes what is stored may exceed twice the state before all of it is written anew.
 const WASTE_BYTES_MAX: usize = 1 << 20;
 
 /// The operations of a key-value store. The text of an error is for people.
@@ -238,10 +238,8 @@ impl<V: Values> Shelf<V> {
     /// the bundles that are small beside what is written anyway. All, if too much of what is stored is out of date.
     fn merged(&self, live: usize, changed: usize) -> BTreeSet<String> {
         let known = self.known.borrow();
-        let stored: usize = known.values().filter(|value| value.writers.is_some()).map(|value| value.bytes).sum();
-        // A small state costs little to write anew, and every instance that starts reads what is out of date.
-        let waste_max = if live <= BUNDLE_BYTES_MAX / 2 { live / 32 } else { live + WASTE_BYTES_MAX };
-        if self.replaces_all.get() || stored > live + waste_max {
+        let stored: usize = known.values().map(|value| value.bytes).sum();
+        if self.replaces_all.get() || stored > 2 * live + WASTE_BYTES_MAX {
             return known.keys().cloned().collect();
         }
         let mut merged = BTreeSet::new();
