@@ -38,6 +38,11 @@ fn a_node_that_ends_right_after_an_outage_sends_what_it_accepted() {
     run(outage_before_the_end);
 }
 
+#[test]
+fn a_write_that_waits_in_the_broker_outlasts_an_outage_beyond_the_retention() {
+    run(long_outage);
+}
+
 fn run(test: impl FnOnce() -> Result<()>) {
     let _alone = BROKER.lock().unwrap_or_else(PoisonError::into_inner);
     if let Err(error) = test() {
@@ -155,6 +160,37 @@ fn outage_before_the_end() -> Result<()> {
         other.leave()?;
     }
     Ok(())
+}
+
+/// The write is in the queue `combiner` and nowhere else while the broker is away.
+fn long_outage() -> Result<()> {
+    let cluster = fresh_cluster("long-outage");
+    let start = |name| {
+        let node = Node::start(&cluster, name, &["--combine-above", "2", "--retention", "5"])?;
+        node.await_ready().map(|()| node)
+    };
+    // The broker's single active consumer is the one that consumed first.
+    let (combiner, writer, reader) = (start("a")?, start("b")?, start("c")?);
+    ensure!(increment(&writer)? == 200);
+    settle(&[&combiner, &writer, &reader], PATIENCE)?;
+    let shares = combiner.status()?.combining.shares;
+    ensure!(increment(&writer)? == 200);
+    settle(&[&combiner, &writer, &reader], PATIENCE)?;
+    ensure!(combiner.status()?.combining.shares > shares, "writes do not go through the first node");
+
+    combiner.freeze()?;
+    ensure!(increment(&writer)? == 200);
+    writer.kill()?;
+    control(&["stop_app"])?;
+    combiner.kill()?;
+    thread::sleep(Duration::from_secs(6));
+    control(&["start_app"])?;
+    let until = Instant::now() + PATIENCE;
+    while reader.client()?.get("/v1/data/gcounter/k")?.value()? != 3 {
+        ensure!(Instant::now() < until, "a confirmed write is lost");
+        thread::sleep(Duration::from_millis(50));
+    }
+    reader.leave()
 }
 
 fn restart() -> Result<()> {

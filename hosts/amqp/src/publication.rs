@@ -52,20 +52,15 @@ pub struct Publication {
     pub mandatory: bool,
     /// Whether it is written to disk before it is confirmed (delivery mode 2; otherwise 1).
     pub persistent: bool,
-    /// After how many milliseconds in a queue it is dropped.
-    pub expiration_ms: u64,
+    /// After how many milliseconds in a queue it is dropped. Frames of writes have none: they must outlast any outage of the
+    /// broker, and queues are bounded in bytes.
+    pub expiration_ms: Option<u32>,
 }
 
 impl Publication {
-    /// How a frame of this route and time to live is published in a cluster of this retention; none: it is not, since
-    /// it is for the log and there is none (`logged`). Such a frame is unroutable.
-    pub fn new(
-        route: Route<&str>,
-        ttl_ms: Option<u32>,
-        names: &Names,
-        logged: bool,
-        retention_ms: u64,
-    ) -> Option<Self> {
+    /// How a frame of this route and time to live is published; none: it is not, since it is for the log and there is
+    /// none (`logged`). Such a frame is unroutable.
+    pub fn new(route: Route<&str>, ttl_ms: Option<u32>, names: &Names, logged: bool) -> Option<Self> {
         let (exchange, key, mandatory) = match route {
             Route::Everyone => (names.everyone.clone(), String::new(), false),
             Route::One(name) => (String::new(), names.inbox(name), true),
@@ -76,9 +71,7 @@ impl Publication {
         };
         let to_one_queue = matches!(route, Route::One(_) | Route::Anyone);
         let persistent = !(to_one_queue && ttl_ms.is_some());
-        // Nothing is worth keeping for longer than a sleeping replica may be away.
-        let expiration_ms = ttl_ms.map_or(retention_ms, u64::from).min(retention_ms);
-        Some(Self { exchange, key, mandatory, persistent, expiration_ms })
+        Some(Self { exchange, key, mandatory, persistent, expiration_ms: ttl_ms })
     }
 
     /// The delivery mode of AMQP.
@@ -92,7 +85,7 @@ mod tests {
     use super::*;
 
     fn publication(route: Route<&str>, ttl_ms: Option<u32>, logged: bool) -> Option<Publication> {
-        Publication::new(route, ttl_ms, &Names::new("c").expect("it is a name"), logged, 1_000)
+        Publication::new(route, ttl_ms, &Names::new("c").expect("it is a name"), logged)
     }
 
     #[test]
@@ -116,11 +109,12 @@ mod tests {
             let publication = publication(route, ttl_ms, true).expect("it is published");
             (publication.delivery_mode(), publication.expiration_ms)
         };
-        assert_eq!(told(Route::One("a"), Some(5)), (1, 5));
-        assert_eq!(told(Route::Anyone, Some(5_000)), (1, 1_000));
-        assert_eq!(told(Route::One("a"), None), (2, 1_000));
-        assert_eq!(told(Route::Everyone, Some(5)), (2, 5));
-        assert_eq!(told(Route::Combiner, Some(5)), (2, 5));
-        assert_eq!(told(Route::Log, None), (2, 1_000));
+        assert_eq!(told(Route::One("a"), Some(5)), (1, Some(5)));
+        assert_eq!(told(Route::Anyone, Some(5_000)), (1, Some(5_000)));
+        assert_eq!(told(Route::Everyone, Some(5)), (2, Some(5)));
+        assert_eq!(told(Route::Combiner, Some(5)), (2, Some(5)));
+        for route in [Route::One("a"), Route::Everyone, Route::Combiner, Route::Log] {
+            assert_eq!(told(route, None), (2, None));
+        }
     }
 }

@@ -206,7 +206,7 @@ impl Session {
     /// end, when the frame is only to be had back from [`Session::give_up`].
     pub fn publish(&mut self, frame: Frame<'_>) {
         let logged = self.opening.bounds.log_bytes > 0;
-        self.outbox.push(frame, &self.opening.names, logged, self.opening.retention_ms);
+        self.outbox.push(frame, &self.opening.names, logged);
         self.write_frames();
     }
 

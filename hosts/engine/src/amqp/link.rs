@@ -50,7 +50,6 @@ type Pending<T> = Pin<Box<dyn Future<Output = Result<T, lapin::Error>> + Send>>;
 pub(super) struct AmqpLink {
     shared: Arc<Shared>,
     queue: String,
-    retention_ms: u64,
     backlog: usize,
     /// Orders the links of a name.
     birth: Birth,
@@ -132,7 +131,6 @@ pub(super) async fn open(
     let mut link = AmqpLink {
         shared: Arc::clone(shared),
         queue,
-        retention_ms: attachment.retention_ms,
         backlog: messages as usize,
         birth,
         wires: Some(Wires { publisher, seat, consume, inbox, combiner, anyone, serves_anyone }),
@@ -422,7 +420,7 @@ impl Link for AmqpLink {
         let Some(wires) = &self.wires else { return };
         let logged = self.shared.config.log_bytes > 0;
         for frame in frames {
-            self.outcomes.publish(&wires.publisher.channel, &self.shared.names, logged, self.retention_ms, frame);
+            self.outcomes.publish(&wires.publisher.channel, &self.shared.names, logged, frame);
         }
     }
 

@@ -39,17 +39,17 @@ impl Outcomes {
     }
 
     /// Hands a frame to the connection, which sends it in its own time.
-    pub(super) fn publish(&mut self, channel: &Channel, names: &Names, logged: bool, retention_ms: u64, frame: Frame) {
+    pub(super) fn publish(&mut self, channel: &Channel, names: &Names, logged: bool, frame: Frame) {
         let number = self.first + self.frames.len() as u64;
-        let Some(publication) = Publication::new((&frame.route).into(), frame.ttl_ms, names, logged, retention_ms)
-        else {
+        let Some(publication) = Publication::new((&frame.route).into(), frame.ttl_ms, names, logged) else {
             self.frames.push_back((frame.id, Some(Verdict::Unroutable)));
             return;
         };
         self.frames.push_back((frame.id, None));
-        let mut properties = BasicProperties::default()
-            .with_delivery_mode(publication.delivery_mode())
-            .with_expiration(publication.expiration_ms.to_string().into());
+        let mut properties = BasicProperties::default().with_delivery_mode(publication.delivery_mode());
+        if let Some(ms) = publication.expiration_ms {
+            properties = properties.with_expiration(ms.to_string().into());
+        }
         let Publication { exchange, key, mandatory, .. } = publication;
         if mandatory {
             properties = properties.with_message_id(number.to_string().into());

@@ -101,7 +101,6 @@ impl Host {
             },
             name: replica.name.clone(),
             inbox_expires_ms: settings.retention_ms.min(INBOX_MS),
-            retention_ms: settings.retention_ms,
             heartbeat_s: HEARTBEAT_S,
             connect_ms: CONNECT_MS,
             birth: Birth { ms: now_ms(), random: random() },

@@ -18,8 +18,6 @@ pub struct Opening {
     pub name: String,
     /// After how many milliseconds without a consumer the inbox vanishes; at least 1.
     pub inbox_expires_ms: u64,
-    /// Nothing that is published outlives this, in milliseconds: `config.retention-ms`.
-    pub retention_ms: u64,
     /// How often each side shows that it lives, in seconds, unless the URL tells; 0: never. The broker may want it more
     /// often.
     pub heartbeat_s: u16,

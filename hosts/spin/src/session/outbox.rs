@@ -48,10 +48,10 @@ impl Outbox {
     }
 
     /// Takes a frame, to be written by [`Outbox::write`].
-    pub(super) fn push(&mut self, frame: Frame<'_>, names: &Names, logged: bool, retention_ms: u64) {
+    pub(super) fn push(&mut self, frame: Frame<'_>, names: &Names, logged: bool) {
         let publication = match frame.route {
             Route::One(name) if names.inbox(name).len() > NAME_BYTES_MAX => None,
-            route => Publication::new(route, frame.ttl_ms, names, logged, retention_ms),
+            route => Publication::new(route, frame.ttl_ms, names, logged),
         };
         self.waiting.push_back(Waiting { id: frame.id, publication, body: frame.body });
     }
@@ -65,9 +65,10 @@ impl Outbox {
                 continue;
             };
             let number = self.follow(Some(id));
-            let mut properties = AMQPProperties::default()
-                .with_delivery_mode(publication.delivery_mode())
-                .with_expiration(publication.expiration_ms.to_string().into());
+            let mut properties = AMQPProperties::default().with_delivery_mode(publication.delivery_mode());
+            if let Some(ms) = publication.expiration_ms {
+                properties = properties.with_expiration(ms.to_string().into());
+            }
             if publication.mandatory {
                 // By it one that is returned is known.
                 properties = properties.with_message_id(number.to_string().into());

@@ -21,7 +21,6 @@ fn opening() -> Opening {
         bounds: Bounds { log_bytes: 32 << 20, ..Bounds::default() },
         name: "a".to_owned(),
         inbox_expires_ms: 60_000,
-        retention_ms: 60_000,
         heartbeat_s: 10,
         connect_ms: 5_000,
         birth: Birth { ms: 1_000, random: 5 },
