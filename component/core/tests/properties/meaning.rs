@@ -52,10 +52,10 @@ fn compare(execution: &Execution, model: &Model, view: &View, replica: usize) ->
     let reads = Contents::of(&execution.peers[replica].store).reads;
     prop_assert!(reads.keys().eq(expected.keys()), "keys: {:?}, but expected {:?}", reads, expected);
     for (key, value) in reads {
-        if key.1 == DataType::Map {
+        if matches!(key.1, DataType::Map | DataType::Pair) {
             // The order of fields is not part of the meaning.
             let parsed = [&value, &expected[&key]].map(|text| serde_json::from_str::<Value>(text).expect("JSON"));
-            prop_assert_eq!(&parsed[0], &parsed[1], "the map {}", key.0);
+            prop_assert_eq!(&parsed[0], &parsed[1], "the {} {}", key.1.name(), key.0);
         } else {
             prop_assert_eq!(&value, &expected[&key], "the {} {}", key.1.name(), key.0);
         }
@@ -90,6 +90,7 @@ each_type_means_what_its_model_says! {
     maxregisters_keep_the_greatest: &[DataType::MaxRegister];
     minregisters_keep_the_least: &[DataType::MinRegister];
     maps_hold_all_of_them: &[DataType::Map];
+    pairs_hold_them_as_maps_do: &[DataType::Pair];
 }
 
 proptest! {
