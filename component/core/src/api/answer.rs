@@ -198,8 +198,11 @@ impl Answer {
 pub fn item(name: &str, data_type: DataType, value: Option<&str>, ends: Option<Timestamp>) -> String {
     // Every write is answered with one, so it is allocated once and no formatter is asked.
     let mut item = String::with_capacity(name.len() + value.map_or(0, str::len) + 48);
-    let name = serde_json::to_string(name).expect("every text can be JSON");
-    item.extend(["{\"key\":", &name, ",\"type\":\"", data_type.name(), "\""]);
+    item.push_str("{\"key\":");
+    json::push_text(&mut item, name);
+    item.push_str(",\"type\":\"");
+    item.push_str(data_type.name());
+    item.push('"');
     if let Some(value) = value {
         item.push_str(",\"value\":");
         item.push_str(value);

@@ -22,6 +22,9 @@ impl fmt::Display for Fault {
 
 /// Decodes a segment of a path. `+` is a plus.
 pub fn decode(text: &str) -> Result<String, Fault> {
+    if !text.as_bytes().contains(&b'%') {
+        return Ok(text.to_owned());
+    }
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((first, behind)) = rest.split_first() {

@@ -49,7 +49,7 @@ pub(super) enum Deadline {
 }
 
 impl Deadline {
-    const ALL: [Self; 16] = [
+    const OF_REPLICATION: [Self; 12] = [
         Self::Combined,
         Self::Burst,
         Self::Resend,
@@ -61,12 +61,9 @@ impl Deadline {
         Self::End,
         Self::Correct,
         Self::Fold,
-        Self::Views,
-        Self::Trigger,
-        Self::Claim,
-        Self::Probe,
         Self::Alive,
     ];
+    const OF_PROGRAMS: [Self; 4] = [Self::Views, Self::Trigger, Self::Claim, Self::Probe];
 }
 
 impl Replica {
@@ -183,8 +180,15 @@ impl Replica {
 
     /// The latest time for the next call.
     pub(super) fn next_tick(&self, now: Timestamp) -> Option<Timestamp> {
+        // One list of all is too long for the compiler to unroll, and this runs in every call.
+        let both = [self.earliest(Deadline::OF_REPLICATION, now), self.earliest(Deadline::OF_PROGRAMS, now)];
+        both.into_iter().flatten().min()
+    }
+
+    #[inline(always)]
+    fn earliest<const N: usize>(&self, deadlines: [Deadline; N], now: Timestamp) -> Option<Timestamp> {
         let mut next = None;
-        for deadline in Deadline::ALL {
+        for deadline in deadlines {
             if let Some(at) = self.due_at(deadline, now) {
                 next = Some(at.min(next.unwrap_or(at)));
             }

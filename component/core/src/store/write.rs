@@ -218,6 +218,10 @@ impl<'s> Write<'s> {
         let former = former.map(|(entry, amount)| (self.store.dot(entry).seq.0, amount));
         // One of this transaction is seen by nobody.
         if former.is_none_or(|(seq, _)| seq < self.first) {
+            if self.counts.is_empty() {
+                // Most writes have one, and the outbox keeps it until the broker confirms.
+                self.counts.reserve_exact(1);
+            }
             self.counts.push(Count { cell: cell.clone(), former });
         }
     }

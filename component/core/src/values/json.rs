@@ -64,6 +64,17 @@ pub fn text(content: &str) -> String {
     serde_json::to_string(content).expect("every text can be JSON")
 }
 
+/// Appends the same, without a copy if nothing needs an escape.
+pub fn push_text(json: &mut String, content: &str) {
+    if content.bytes().any(|byte| byte < b' ' || byte == b'"' || byte == b'\\') {
+        json.push_str(&text(content));
+    } else {
+        json.push('"');
+        json.push_str(content);
+        json.push('"');
+    }
+}
+
 /// Reads a text whose depth and length are known to be bounded.
 pub fn read(text: &str) -> Result<Json<'_>, Refusal> {
     Json::read(check(text)?, usize::MAX, usize::MAX)

@@ -74,6 +74,13 @@ fn value() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
+    #[test]
+    fn a_text_is_appended_as_serde_json_writes_it(content in "[a\"\\\\/\\x00\\x1f \\x7fé\\u{2028}]{0,3}") {
+        let mut json = String::new();
+        push_text(&mut json, &content);
+        prop_assert_eq!(json, text(&content));
+    }
+
     /// What earlier versions stored of a value is what this one makes of it.
     #[test]
     fn a_value_of_64_bit_numbers_has_the_text_that_serde_json_gives_it(value in value()) {
