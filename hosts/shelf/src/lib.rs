@@ -32,7 +32,9 @@ pub const BUNDLE_BYTES_MAX: usize = 384 << 10;
 const SEPARATORS: [char; 2] = [':', '/'];
 /// How many frames of writes may stand by themselves before they are bundled.
 pub const WRITES_MAX: usize = 32;
-/// By how many bytes what is stored may exceed twice the state before all of it is written anew.
+/// A bundle, or a whole state, of at most so many bytes is cheap to write again.
+const SMALL_BYTES_MAX: usize = BUNDLE_BYTES_MAX / 2;
+/// By how many bytes the bundles of a large state may exceed twice its size before all of it is written anew.
 const WASTE_BYTES_MAX: usize = 1 << 20;
 
 /// The operations of a key-value store. The text of an error is for people.
@@ -238,8 +240,10 @@ impl<V: Values> Shelf<V> {
     /// the bundles that are small beside what is written anyway. All, if too much of what is stored is out of date.
     fn merged(&self, live: usize, changed: usize) -> BTreeSet<String> {
         let known = self.known.borrow();
-        let stored: usize = known.values().map(|value| value.bytes).sum();
-        if self.replaces_all.get() || stored > 2 * live + WASTE_BYTES_MAX {
+        let stored: usize = known.values().filter(|value| value.writers.is_some()).map(|value| value.bytes).sum();
+        // Every instance that starts reads what is out of date.
+        let waste_max = if live <= SMALL_BYTES_MAX { live / 32 } else { live + WASTE_BYTES_MAX };
+        if self.replaces_all.get() || stored + changed > live + waste_max {
             return known.keys().cloned().collect();
         }
         let mut merged = BTreeSet::new();
@@ -253,7 +257,7 @@ impl<V: Values> Shelf<V> {
         }
         bundles.sort_unstable();
         for (bytes, key) in bundles {
-            if bytes > 2 * written || bytes > BUNDLE_BYTES_MAX / 2 {
+            if bytes > 2 * written || bytes > SMALL_BYTES_MAX {
                 break;
             }
             merged.insert(key.clone());

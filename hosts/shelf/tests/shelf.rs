@@ -45,6 +45,8 @@ struct Component {
     changed: BTreeMap<u8, u64>,
     version: u64,
     cut: u32,
+    /// Whether it has a large part besides, which never changes. Only then are bundles replaced one by one.
+    is_large: bool,
 }
 
 impl Component {
@@ -66,6 +68,9 @@ impl Component {
                     parts.push(Part { key: format!("{writer:02x}-{name}"), chunk: encode(&dots) });
                 }
             }
+        }
+        if self.is_large && since == 0 {
+            parts.push(Part { key: "large-0".to_owned(), chunk: vec![0; BUNDLE_BYTES_MAX] });
         }
         self.version += 1;
         Saved { version: self.version - 1, parts }
@@ -165,7 +170,7 @@ async fn live(stored: Stored, acknowledged: Rc<RefCell<Dots>>, number: u8) {
     let draw = |bound| stored.chance.borrow_mut().below(bound);
     let shelf = Shelf::new(stored.clone(), "c", &format!("i{number}"));
     let cut = u32::try_from(draw(12)).expect("it is small");
-    let mut component = Component { version: 1, cut, ..Component::default() };
+    let mut component = Component { version: 1, cut, is_large: draw(4) > 0, ..Component::default() };
     let (before, loaded) = loop {
         let before = acknowledged.borrow().clone();
         match shelf.load().await {
@@ -261,6 +266,21 @@ fn a_long_life_leaves_few_values_and_little_waste() {
     assert!(values.len() <= WRITES_MAX + 8, "{} values", values.len());
     assert!(bytes <= 3 * state + BUNDLE_BYTES_MAX, "{bytes} bytes for a state of {state}");
     assert!(bundled > state);
+    assert_eq!(state_of(&stored), component.dots);
+}
+
+#[test]
+fn a_small_state_is_stored_without_outdated_copies() {
+    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Chance(1))), fails: false };
+    let shelf = Shelf::new(stored.clone(), "c", "i");
+    let mut component = Component { version: 1, cut: 100, ..Component::default() };
+    component.join(&(0..10).flat_map(|writer| (1..=200).map(move |seq| ((writer, seq), true))).collect());
+    for writer in 0..10 {
+        component.join(&Dots::from([((writer, 1), false)]));
+        at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
+        let (bytes, state) = (stored.values.borrow().values().map(Vec::len).sum::<usize>(), component.dots.len() * 6);
+        assert!(bytes <= state + state / 16, "{bytes} bytes for a state of {state}");
+    }
     assert_eq!(state_of(&stored), component.dots);
 }
 

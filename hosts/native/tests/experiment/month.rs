@@ -12,7 +12,7 @@ const SIZES: [(&str, &str); 7] = [
     ("entries", "6"),
     ("fetched_bytes", "6"),
     ("snapshot_bytes", "6"),
-    ("spin_bytes", "12"),
+    ("spin_bytes", "6"),
     ("writers", "12"),
     ("parts", "12"),
 ];
@@ -29,9 +29,7 @@ fn sizes_level_off_with_folding_and_grow_without() {
     let (folded, held) = (&report["runs"][0], &report["runs"][1]);
     for (name, hour) in SIZES {
         let [with, without] = [folded, held].map(|run| figure(run, "24", name) / figure(run, hour, name));
-        // The Spin store also varies with when its bundles were merged.
-        let most = if name == "spin_bytes" { 1.2 } else { 1.1 };
-        assert!(with < most && without > 1.5, "{name} grows {with} times with folding, {without} times without");
+        assert!(with < 1.1 && without > 1.5, "{name} grows {with} times with folding, {without} times without");
     }
     assert_eq!(folded["increments"], held["increments"]);
     // The replicas that stay stand for as many writers as newcomers would be: five in each of 148 rounds.
