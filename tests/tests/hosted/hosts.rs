@@ -1,10 +1,8 @@
 //! The same stories on each host.
 
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
 use std::process::Command;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use dayfly_signature::{KeyPair, Request, sign};
@@ -16,7 +14,7 @@ use dayfly_tests::process::{Process, program_file};
 use serde_json::{Value, json};
 
 use crate::hook::{Hook, Seen};
-use crate::{ask, expect, json_of};
+use crate::{ask, changes, expect, json_of};
 
 /// Made up.
 const KEYS: [(&str, &str); 3] =
@@ -72,7 +70,8 @@ fn failed(url: &str, name: &str, reason: &str) -> Result<()> {
 
 fn all_stories_hold(url: &str, hooks: &Hooks) -> Result<()> {
     decrements_wait_for_their_leases(url)?;
-    a_view_is_watched(url)?;
+    changes::streams_tell_changes(url)?;
+    changes::reads_wait(url)?;
     triggers_call(url, hooks)
 }
 
@@ -86,32 +85,6 @@ fn decrements_wait_for_their_leases(url: &str) -> Result<()> {
         last = ask(url, "POST", PATH, &headers, &json!({"decrement": 2}))?;
         ensure!((last.status, &json_of(&last)["value"]) == (status, &left), "{} {}", last.status, json_of(&last));
     }
-    Ok(())
-}
-
-/// As a browser does it, which connects again when a stream ends: on Lambda each brings one event.
-fn a_view_is_watched(url: &str) -> Result<()> {
-    let definition = json!({"from": {"prefix": "score/"}, "steps": [{"sum": "/value"}]});
-    expect(url, "PUT", "/v1/views/total", &definition, 204)?;
-    await_that("the view is there", || Ok(ask(url, "GET", "/v1/views/total", &[], &Value::Null)?.status == 200))?;
-    let (address, mut sums) = (url.replace("http://", ""), Vec::new());
-    await_that("the stream shows the sum", || {
-        let mut stream = TcpStream::connect(&address)?;
-        stream.set_read_timeout(Some(Duration::from_secs(60)))?;
-        let head = "GET /v1/views/total HTTP/1.1\r\naccept: text/event-stream\r\nconnection: close";
-        write!(stream, "{head}\r\nhost: {address}\r\n\r\n")?;
-        for line in BufReader::new(stream).lines() {
-            let Some(event) = line?.strip_prefix("data: ").map(serde_json::from_str::<Value>) else { continue };
-            sums.push(event?["value"].clone());
-            if sums.len() == 1 {
-                expect(url, "POST", "/v1/data/gcounter/score%2Fanna", &json!({"increment": 7}), 200)?;
-            } else if sums.last() == Some(&json!(7)) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    })?;
-    ensure!(sums[0] == 0, "{sums:?}");
     Ok(())
 }
 

@@ -1,5 +1,6 @@
-//! What hosts do for triggers, views and bounded counters: on the real programs and a real RabbitMQ, with servers on loopback.
+//! What hosts do for streams, waits, triggers and bounded counters: on the real programs and a real RabbitMQ, with servers on loopback.
 
+mod changes;
 mod hook;
 mod hosts;
 mod stock;

@@ -122,6 +122,24 @@ fn changes_that_follow_each_other_quickly_are_few_events_and_the_last_is_told() 
 }
 
 #[test]
+fn no_events_pile_up_for_a_reader_that_stalls_and_it_gets_the_last() {
+    const PATH: &str = "/v1/data/lwwregister/large";
+    const WRITES: usize = 600;
+    let cluster = Cluster::start(&["--replicas", "1"]);
+    let mut events = Events::follow(&cluster, PATH, None);
+    let value = |number: usize| json!(format!("{number}{}", " ".repeat(60_000)));
+    for number in 1..=WRITES {
+        assert_eq!(cluster.send("POST", PATH, &json!({"set": value(number)})).status, 200);
+    }
+    let mut seen = 0;
+    while events.next().1["value"] != value(WRITES) {
+        seen += 1;
+    }
+    // The kernel's buffers hold some, by default up to 10 MB of these 36.
+    assert!(seen < WRITES / 2, "{seen} events were kept");
+}
+
+#[test]
 fn a_read_waits_for_what_it_is_asked_for() {
     let cluster = Cluster::start(&["--replicas", "2"]);
     let wait = "prefer: wait=60\r\n";
