@@ -43,7 +43,6 @@ fn opening(test: &str) -> Opening {
         bounds: Bounds::default(),
         name: "a".to_owned(),
         inbox_expires_ms: 60_000,
-        retention_ms: 60_000,
         heartbeat_s: 20,
         connect_ms: 20_000,
         birth: Birth { ms, random: unique() },

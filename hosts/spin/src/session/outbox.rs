@@ -153,7 +153,7 @@ mod tests {
         let names = Names::new("c").expect("it is a name");
         let mut outbox = Outbox::new();
         for (id, route) in (10..).zip(routes) {
-            outbox.push(Frame { id, route: *route, body: vec![1], ttl_ms: None }, &names, false, 1_000);
+            outbox.push(Frame { id, route: *route, body: vec![1], ttl_ms: None }, &names, false);
         }
         outbox.write(&mut Writer::new(4_096));
         outbox
