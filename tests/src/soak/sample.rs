@@ -134,9 +134,15 @@ impl Growth {
 struct Measure {
     what: &'static str,
     of: fn(&Sample) -> u64,
-    /// What the late median may be, by the early one; none: it is not judged.
-    bound: Option<fn(u64) -> u64>,
+    bound: Bound,
     reason: &'static str,
+}
+
+/// What the median of the last third may be, by the median or the peak of the first.
+enum Bound {
+    None,
+    ByMedian(fn(u64) -> u64),
+    ByPeak(fn(u64) -> u64),
 }
 
 /// Of one replica in one process.
@@ -151,64 +157,64 @@ const MEASURES: [Measure; 11] = [
     Measure {
         what: "memory of the native replica that is never killed, KiB",
         of: |sample| sample.first_native_kib,
-        bound: Some(memory_of_one),
+        bound: Bound::ByMedian(memory_of_one),
         reason: MEMORY_OF_ONE,
     },
     Measure {
         what: "memory of the largest native replica, KiB",
         of: |sample| sample.native_kib,
-        bound: Some(memory_of_one),
+        bound: Bound::ByMedian(memory_of_one),
         reason: MEMORY_OF_ONE,
     },
     Measure {
         what: "memory of the largest function, KiB",
         of: |sample| sample.lambda_kib,
-        bound: Some(memory_of_one),
+        bound: Bound::ByMedian(memory_of_one),
         reason: MEMORY_OF_ONE,
     },
     Measure {
         what: "memory of the largest platform for Spin, KiB",
         of: |sample| sample.spin_kib,
-        bound: Some(|early| early + early / 4 + (16 << 10)),
+        bound: Bound::ByMedian(|early| early + early / 4 + (16 << 10)),
         reason: "a quarter and 16 MiB above the first third: how many instances there are at once varies",
     },
     Measure {
         what: "memory of the broker, KiB",
         of: |sample| sample.broker_kib,
-        bound: Some(|early| early + early / 4 + (48 << 10)),
-        reason: "a quarter and 48 MiB above the first third: its garbage is collected when it likes",
+        bound: Bound::ByPeak(|early| early + early / 4 + (48 << 10)),
+        reason: "a quarter and 48 MiB above the peak of the first third: it goes up and down between 60 and 400 MB",
     },
     Measure {
         what: "queues beyond one for each recent life",
         of: |sample| sample.queues,
-        bound: Some(|early| early + early / 4 + 16),
+        bound: Bound::ByMedian(|early| early + early / 4 + 16),
         reason: "a quarter and 16 above the first third: those of the dead go within the retention",
     },
     Measure {
         what: "messages in inboxes",
         of: |sample| sample.inbox_messages,
-        bound: Some(|early| early + early / 4 + 20_000),
+        bound: Bound::ByMedian(|early| early + early / 4 + 20_000),
         reason: "a quarter and 20,000 above the first third: those of the frozen and the dead wait for the retention",
     },
     Measure {
         what: "members",
         of: |sample| sample.members,
-        bound: Some(|early| early + early / 4 + 32),
+        bound: Bound::ByMedian(|early| early + early / 4 + 32),
         reason: "a quarter and 32 above the first third: the dead are dropped after the retention",
     },
     Measure {
         what: "live entries",
         of: |sample| sample.entries,
-        bound: Some(|early| early + early / 4 + 10_000),
+        bound: Bound::ByMedian(|early| early + early / 4 + 10_000),
         reason: "a quarter and 10,000 above the first third: all keys are deleted at each checkpoint",
     },
     Measure {
         what: "writers",
         of: |sample| sample.writers,
-        bound: None,
+        bound: Bound::None,
         reason: "not judged: those that wrote during an outage are kept for a week",
     },
-    Measure { what: "folded writers", of: |sample| sample.folded, bound: None, reason: "they take no memory" },
+    Measure { what: "folded writers", of: |sample| sample.folded, bound: Bound::None, reason: "they take no memory" },
 ];
 
 /// The queue of a life is there for the retention after its end, and a sample is taken each minute.
@@ -242,6 +248,11 @@ pub fn judge(samples: &[Sample]) -> Vec<Growth> {
             values[values.len() / 2]
         };
         let early = median(&warm[..third]);
+        let bound = match measure.bound {
+            Bound::None => None,
+            Bound::ByMedian(bound) => Some(bound(early)),
+            Bound::ByPeak(bound) => warm[..third].iter().map(measure.of).max().map(bound),
+        };
         Growth {
             what: measure.what,
             first: (measure.of)(&samples[0]),
@@ -249,7 +260,7 @@ pub fn judge(samples: &[Sample]) -> Vec<Growth> {
             last: (measure.of)(&samples[samples.len() - 1]),
             early,
             late: median(&warm[warm.len() - third..]),
-            bound: measure.bound.map(|bound| bound(early)),
+            bound,
             reason: measure.reason,
         }
     };
@@ -271,6 +282,16 @@ mod tests {
         assert!(!grows(&samples(60, |at| 40_000 + (at % 7) * 1_000)));
         // A start that takes long is none.
         assert!(!grows(&samples(60, |at| if at < 2 { 1_000 } else { 60_000 })));
+    }
+
+    #[test]
+    fn a_broker_that_grows_is_told_from_one_that_was_often_small_at_first() {
+        let grows = |kib: fn(u64) -> u64| {
+            let samples: Vec<_> = (0..20).map(|at| Sample { broker_kib: kib(at), ..Sample::default() }).collect();
+            judge(&samples).iter().any(Growth::is_growth)
+        };
+        assert!(!grows(|at| if at < 10 && at % 3 > 0 { 63_000 } else { 250_000 }));
+        assert!(grows(|at| 100_000 + at * 20_000));
     }
 
     #[test]
