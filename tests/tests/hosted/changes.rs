@@ -13,17 +13,20 @@ use serde_json::{Value, json};
 use crate::{ask, expect, json_of};
 
 pub fn streams_tell_changes(url: &str) -> Result<()> {
-    let key = "/v1/data/gcounter/score%2Fanna";
+    let key = "/v1/data/gcounter/likes%2Fanna";
     let add = || increment(url, key, 7).map(drop);
     let first = follow(url, key, add, |event| event["value"] == 7)?;
-    ensure!(first == json!({"key": "score/anna", "type": "gcounter", "value": null}), "{first}");
-    follow(url, "/v1/data?prefix=score%2F", add, |event| event["values"][0]["value"] == 14)?;
+    ensure!(first == json!({"key": "likes/anna", "type": "gcounter", "value": null}), "{first}");
+    follow(url, "/v1/data?prefix=likes%2F", add, |event| event["values"][0]["value"] == 14)?;
     follow(url, "/v1/members", || Ok(()), |event| event["members"][0]["name"].is_string())?;
 
     let definition = json!({"from": {"prefix": "score/"}, "steps": [{"sum": "/value"}]});
     expect(url, "PUT", "/v1/views/total", &definition, 204)?;
     await_that("the view is there", || Ok(ask(url, "GET", "/v1/views/total", &[], &Value::Null)?.status == 200))?;
-    follow(url, "/v1/views/total", add, |event| event["value"] == 21).map(drop)
+    let score = || increment(url, "/v1/data/gcounter/score%2Fanna", 7).map(drop);
+    let first = follow(url, "/v1/views/total", score, |event| event["value"] == 7)?;
+    ensure!(first["value"] == 0, "{first}");
+    Ok(())
 }
 
 /// Makes a change after the first event, which it gives, and reads on until one is as wanted. Like a browser it connects again
