@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::api::hex;
 use crate::api::token::{Token, decode, encode};
 use crate::ids::observed::Observed;
-use crate::store::Store;
+use crate::store::{CellRef, Store};
 use crate::structures::codec::{Reader, Writer};
 use crate::values::cell::DataType;
 use crate::values::payload::total;
@@ -31,6 +31,9 @@ pub fn token<'k>(
         if cell.leaf == DataType::Fold {
             continue;
         }
+        if cell.leaf.is_counter() && has_too_many_writers(store, found) {
+            return None;
+        }
         let sums = if cell.leaf.is_counter() { store.sums_in_force(cell) } else { Vec::new() };
         for entry in store.entries(found) {
             let dot = store.dot(entry);
@@ -51,6 +54,14 @@ pub fn token<'k>(
         }
     }
     Some(text(brought, &observed)).filter(|text| text.len() <= CHARS_MAX)
+}
+
+/// Spares each read of a popular counter a token that would be thrown away. A writer's entries are adjacent.
+fn has_too_many_writers(store: &Store, counter: CellRef) -> bool {
+    let mut previous = None;
+    let writers = store.entries(counter).map(|entry| store.dot(entry).writer);
+    store.entry_count_of(counter) > WRITERS_MAX
+        && writers.filter(|writer| previous.replace(*writer) != Some(*writer)).nth(WRITERS_MAX).is_some()
 }
 
 fn text(brought: &Token, Observed { writers, totals }: &Observed) -> String {
@@ -144,6 +155,27 @@ mod tests {
             assert_eq!(token.is_some(), writer <= 88, "{writer} writers");
             assert!(token.is_none_or(|token| token.len() <= CHARS_MAX && parse(&token).is_some()));
         }
+    }
+
+    #[test]
+    fn outdated_entries_of_a_counter_do_not_count_as_writers() {
+        let counter = DataType::GCounter;
+        let (mut writer, mut all) = (Site::new(1), Site::new(0));
+        for number in 0..4 * WRITERS_MAX {
+            let dots = writer.run(counter, r#"{"increment":1}"#).unwrap();
+            // The lost increment would have removed the one before it.
+            if number % 2 == 0 {
+                all.store.join(&writer.store.extract(&dots));
+            }
+        }
+        assert!(all.store.entry_count() > WRITERS_MAX);
+        assert!(token(&all.store, &Token::default(), [("key", counter)]).is_some());
+        for writer in 2..=100 {
+            let mut site = Site::new(writer);
+            site.run(counter, r#"{"increment":1}"#).unwrap();
+            all.take(&site);
+        }
+        assert!(token(&all.store, &Token::default(), [("key", counter)]).is_none());
     }
 
     #[test]
