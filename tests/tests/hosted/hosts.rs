@@ -14,7 +14,7 @@ use dayfly_tests::process::{Process, program_file};
 use serde_json::{Value, json};
 
 use crate::hook::{Hook, Seen};
-use crate::{ask, changes, expect, json_of};
+use crate::{ask, changes, expect, json_of, repeats};
 
 /// Made up.
 const KEYS: [(&str, &str); 3] =
@@ -285,4 +285,27 @@ fn an_instance_on_spin_stays_awake_for_a_call_and_says_which_spin_forbids() -> R
     a_slow_call_is_waited_for(application.url(), &hooks.first, await_sleep)?;
     define(application.url(), "denied", "call", json!({"url": hooks.second.url()}))?;
     failed(application.url(), "denied", "trigger_address")
+}
+
+#[test]
+fn a_write_that_reaches_two_replicas_of_a_local_cluster_at_once_counts_once() -> Result<()> {
+    let cluster = Process::listening(&[&UP[..], &["--burst-ms", "50"]].concat())?;
+    let [one, other] = ["local-1", "local-2"].map(|name| format!("{}/replicas/{name}", cluster.url()));
+    repeats::count_once([&one, &other], "paid")
+}
+
+#[test]
+fn a_write_that_reaches_two_of_a_node_a_function_and_spin_at_once_counts_once() -> Result<()> {
+    let (cluster, state) = (fresh_cluster("repeats"), StateFolder::new()?);
+    let node = Node::start(&cluster, "a", &[])?;
+    node.await_ready()?;
+    let platform = Platform::start(Settings::of(&cluster));
+    platform.wake_at_once(1, 900)?;
+    let function = Front::listen(&platform, "127.0.0.1:0".parse()?)?;
+    let spin = Application::start(application::Platform::Ours, &cluster, &state, &[])?;
+    spin.begin_linger(300)?;
+    spin.await_filled()?;
+    repeats::count_once([node.url(), &function.url()], "node-function")?;
+    repeats::count_once([&function.url(), spin.url()], "function-spin")?;
+    repeats::count_once([spin.url(), node.url()], "spin-node")
 }

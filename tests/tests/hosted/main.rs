@@ -1,8 +1,9 @@
-//! What hosts do for streams, waits, triggers and bounded counters: on the real programs and a real RabbitMQ, with servers on loopback.
+//! What hosts do for streams, waits, repeated writes, triggers and bounded counters: on the real programs and a real RabbitMQ, with servers on loopback.
 
 mod changes;
 mod hook;
 mod hosts;
+mod repeats;
 mod stock;
 
 use anyhow::{Result, ensure};
