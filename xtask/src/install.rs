@@ -26,7 +26,7 @@ const READ_MAX: Duration = Duration::from_secs(30);
 /// Installs in both ways, tries what was installed, and removes all of it.
 pub fn test(workspace: &Workspace, component: &Component) -> Result<()> {
     let folder = workspace.cleared("test-install")?;
-    // So that wasmtime is not compiled again.
+    // So that macros and build scripts are not compiled again.
     for part in [".fingerprint", "build", "deps"].map(|part| Path::new("release").join(part)) {
         link_dependencies(&workspace.target.join(&part), &folder.join("target").join(part))?;
     }
@@ -74,6 +74,8 @@ fn install_and_try(
     let root = workspace.cleared(folder.join("root"))?;
     let mut install = workspace.cargo();
     install.current_dir(folder).env("CARGO_TARGET_DIR", folder.join("target")).env_remove(component::VARIABLE);
+    // Where the files come from is under test here. Optimising them again would take most of the time.
+    install.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0");
     command::run(source(install.args(["install", "--locked", "--root"]).arg(&root)))?;
     try_out(&root.join("bin/dayfly"))
 }

@@ -89,9 +89,8 @@ impl<'a> Packager<'a> {
 
     /// Makes the zip with the program that was built, and tells its size. Refuses one that Lambda would not run.
     pub fn package(&self, architecture: Architecture) -> Result<PathBuf> {
-        let folder = self.workspace.target.join("lambda").join(architecture.name());
-        fs::create_dir_all(&folder)?;
-        self.build_bootstrap(architecture, &folder)?;
+        let folder = self.folder(architecture);
+        command::run(&mut self.bootstrap_build(architecture)?)?;
         let mut precompile = Program::built(self.workspace).command();
         precompile.args(["precompile", "--target", architecture.name()]).arg(&folder);
         // Our own output may be read by a program.
@@ -130,10 +129,17 @@ impl<'a> Packager<'a> {
         Ok(())
     }
 
-    /// Builds `bootstrap` into this folder. In a target folder of its own: other features and another linker than the
-    /// hosts that compile.
-    fn build_bootstrap(&self, architecture: Architecture, folder: &Path) -> Result<()> {
+    /// Where the files of the zip are collected.
+    fn folder(&self, architecture: Architecture) -> PathBuf {
+        self.workspace.target.join("lambda").join(architecture.name())
+    }
+
+    /// The command that builds `bootstrap`, which needs no component. In a target folder of its own: other features and another
+    /// linker than the hosts that compile.
+    pub fn bootstrap_build(&self, architecture: Architecture) -> Result<Command> {
         let (workspace, target) = (self.workspace, architecture.target());
+        let folder = self.folder(architecture);
+        fs::create_dir_all(&folder)?;
         if !has_target(workspace, target) {
             let missing = format!("the Rust in use cannot build for {target}: run `rustup target add {target}`");
             add_target(workspace, target, TARGET_ADD_LIMIT).with_context(|| missing.clone())?;
@@ -154,7 +160,7 @@ impl<'a> Packager<'a> {
             .env("CARGO_ZIGBUILD_CACHE_DIR", target.join("zigbuild"))
             .env("ZIG_GLOBAL_CACHE_DIR", target.join("zig"))
             .env("ZIG_LOCAL_CACHE_DIR", target.join("zig"));
-        command::run(&mut build)
+        Ok(build)
     }
 }
 

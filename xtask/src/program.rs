@@ -86,6 +86,7 @@ const PACKAGES: [&str; 9] = [
 pub fn cargo_on_hosts(workspace: &Workspace, component: &Component, subcommand: &str) -> Command {
     let mut cargo = workspace.cargo();
     cargo.arg(subcommand).env(component::VARIABLE, &component.path);
+    cargo.env("RUSTC_WORKSPACE_WRAPPER", workspace.root.join("xtask/unoptimised-tests.sh"));
     for package in PACKAGES {
         cargo.args(["--package", package]);
     }

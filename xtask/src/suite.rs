@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::process::{Command, ExitCode};
-use std::thread;
+use std::thread::{self, Scope};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
@@ -75,7 +75,7 @@ impl<'a> Suite<'a> {
 
     /// Runs the steps until one fails, and prints what became of the scenarios, the times and the count.
     pub fn run(mut self) -> ExitCode {
-        let outcome = self.steps();
+        let outcome = thread::scope(|scope| self.steps(scope));
         if let Some(matrix) = &self.matrix {
             println!("\n== scenarios\n{}", matrix.shown());
         }
@@ -97,9 +97,16 @@ impl<'a> Suite<'a> {
     }
 
     /// The steps. The component comes before what needs it; apart from that the quick ones come first. What contains wasmtime is built in the release profile alone.
-    fn steps(&mut self) -> Result<()> {
+    fn steps<'scope>(&mut self, background: &'scope Scope<'scope, '_>) -> Result<()>
+    where
+        'a: 'scope,
+    {
         let workspace = self.workspace;
         self.step("format", |_| command::run(workspace.cargo().args(["fmt", "--all", "--check"])))?;
+        let packager = self.step("tools for Lambda", |_| Packager::find_or_install(workspace))?;
+        // It takes the processor that is idle while each guest is optimised as a whole, and while packages are installed.
+        let mut bootstrap = command::yielding(&packager.bootstrap_build(Architecture::X86_64)?);
+        let bootstrap = background.spawn(move || command::run(&mut bootstrap));
         let (toolchain, component) = self.step("component", |suite| {
             let toolchain = Toolchain::find(workspace, suite.toolchain)?;
             let component = Component::build(workspace, &toolchain)?;
@@ -154,13 +161,11 @@ impl<'a> Suite<'a> {
         })?;
         let nodes = self.step("start of a RabbitMQ of three nodes", |_| Nodes::start_for_tests(workspace))?;
         let name = "package for Lambda, and meanwhile tests of the guest's own parts";
-        let (packager, zip) = self.step(name, |suite| {
+        let zip = self.step(name, |suite| {
             thread::scope(|scope| {
-                // It is built in a target folder of its own. Its last part, linking all as a whole, is work for one processor.
                 let packaged = scope.spawn(|| {
-                    let packager = Packager::find_or_install(workspace)?;
-                    let zip = packager.package(Architecture::X86_64)?;
-                    Ok((packager, zip))
+                    bootstrap.join().unwrap_or_else(|_| Err(anyhow!("bootstrap was not built: a bug")))?;
+                    packager.package(Architecture::X86_64)
                 });
                 let mut test = workspace.cargo();
                 brokers[0].announce_to(&mut test);
