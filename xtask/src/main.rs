@@ -79,10 +79,9 @@ enum Task {
     },
     /// Run all tests, but for those of clients, packages and installing, and stop at the first step that fails.
     ///
-    /// In this order: format, the component, an earlier one, the applications for Spin, the checks of what was built, the
-    /// tests of xtask, of the core and of what hosts do without a platform, lints, the program, the templates that deploy to Lambda, a
-    /// RabbitMQ of its own, the zip for Lambda and meanwhile the tests of the guest's own parts, and the tests of engine, program and
-    /// scenarios.
+    /// In this order: format, the component and its checks, an earlier component, the tests of xtask and of the core, the
+    /// applications for Spin, the program, the templates and the zip for Lambda, and then, over a RabbitMQ of its own, the
+    /// tests of engine, program and scenarios, with the lints beside them.
     /// Before the end stands what became of each scenario on each host; the last line counts the tests: `N passed, N failed,
     /// N skipped`.
     #[command(verbatim_doc_comment)]
@@ -133,6 +132,9 @@ enum Task {
     Mutations {
         /// Only mutations whose name contains one of these.
         filters: Vec<String>,
+        /// Run only those tests of the simulation whose name contains this, and none of the core. Much quicker.
+        #[arg(long, value_name = "FILTER")]
+        simulation: Option<String>,
     },
     /// Play rolling upgrades: replicas of an earlier component and of the present one in one cluster.
     Upgrade {
@@ -245,7 +247,7 @@ fn run(Arguments { toolchain, task }: Arguments) -> Result<ExitCode> {
             Program::build(&workspace, &component)?;
             install::test(&workspace, &component)?;
         }
-        Task::Mutations { filters } => mutations::check(&workspace, &filters)?,
+        Task::Mutations { filters, simulation } => mutations::check(&workspace, &filters, simulation.as_deref())?,
         Task::Upgrade { commits } => earlier::test(&workspace, &find_toolchain()?, &commits)?,
         Task::Store { name, like } => stored::make(&workspace, &find_toolchain()?, &name, &like)?,
         Task::Rabbitmq { port, nodes } => Nodes::run_in_foreground(&workspace, port, nodes)?,

@@ -37,14 +37,14 @@ enum Fate {
 }
 
 /// Plants the mutations whose name contains one of `filters`, or all if there are none, one by one. It is an error if one
-/// survives, does not compile or does not apply.
-pub fn check(workspace: &Workspace, filters: &[String]) -> Result<()> {
+/// survives, does not compile or does not apply. With `simulated`, only those tests of the simulation run whose name contains it.
+pub fn check(workspace: &Workspace, filters: &[String], simulated: Option<&str>) -> Result<()> {
     let mut mutations = read_all(&workspace.root.join("tests/mutations"))?;
     mutations.retain(|mutation| filters.is_empty() || filters.iter().any(|filter| mutation.name.contains(filter)));
     ensure!(!mutations.is_empty(), "no mutation has this in its name");
     let bench = Bench::prepare(workspace)?;
     let begun = Instant::now();
-    match bench.test()? {
+    match bench.test(simulated)? {
         Fate::Survived => println!("without a mutation all tests pass ({:.0} s)", begun.elapsed().as_secs_f64()),
         Fate::Found(tests) => bail!("without a mutation these tests fail: {}", tests.join(", ")),
         Fate::Hung => bail!("without a mutation the tests do not end"),
@@ -52,7 +52,7 @@ pub fn check(workspace: &Workspace, filters: &[String]) -> Result<()> {
     let mut faults = Vec::new();
     for mutation in &mutations {
         let begun = Instant::now();
-        let fate = bench.write(mutation, |source| mutation.apply(&source)).and_then(|()| bench.test());
+        let fate = bench.write(mutation, |source| mutation.apply(&source)).and_then(|()| bench.test(simulated));
         bench.write(mutation, Ok)?;
         let time = format!("{:.0} s", begun.elapsed().as_secs_f64());
         match fate {
@@ -157,10 +157,10 @@ impl Bench {
     }
 
     /// Runs the simulation and, if that finds nothing, the tests of the core.
-    fn test(&self) -> Result<Fate> {
-        for package in ["dayfly-simulation", "dayfly-core"] {
+    fn test(&self, simulated: Option<&str>) -> Result<Fate> {
+        for package in std::iter::once("dayfly-simulation").chain(simulated.is_none().then_some("dayfly-core")) {
             for program in self.build(package)? {
-                match run(&program, &self.folder.join("tests/simulation"))? {
+                match run(&program, simulated, &self.folder.join("tests/simulation"))? {
                     Fate::Survived => {}
                     found => return Ok(found),
                 }
@@ -187,10 +187,10 @@ impl Bench {
     }
 }
 
-fn run(program: &Path, folder: &Path) -> Result<Fate> {
+fn run(program: &Path, filter: Option<&str>, folder: &Path) -> Result<Fate> {
     let log = program.with_extension("log");
     let mut test = Command::new(program);
-    test.current_dir(folder).env("CARGO_MANIFEST_DIR", folder).env("DAYFLY_SEEDS", SEEDS);
+    test.args(filter).current_dir(folder).env("CARGO_MANIFEST_DIR", folder).env("DAYFLY_SEEDS", SEEDS);
     test.env_remove("RUST_BACKTRACE").env_remove("DAYFLY_BLESS");
     test.stdout(fs::File::create(&log)?).stderr(Stdio::null());
     let Some(status) = command::status_within(&mut test, LIMIT)? else { return Ok(Fate::Hung) };
