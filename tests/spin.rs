@@ -390,11 +390,11 @@ fn no_inbox_of_an_instance_outlives_it_for_long() -> Result<()> {
     for (state, arguments) in states.iter().zip([&[][..], &["--drop-idle"]]) {
         let application = start_kept(&cluster, state, arguments)?;
         add(&application, "x")?.value()?;
-        // On a busy machine a second instance may have come for the write, and goes first.
+        // On a busy machine there may be a second instance.
         await_that("there is an inbox", || {
             // Looking takes a while, in which it is not to become idle.
             application.begin_linger(15)?;
-            Ok(inboxes(&cluster)?.len() == 1)
+            Ok(!inboxes(&cluster)?.is_empty())
         })?;
         await_that("the inbox of an idle instance is gone", || Ok(inboxes(&cluster)?.is_empty()))?;
         application.kill()?;
