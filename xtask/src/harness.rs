@@ -22,6 +22,8 @@ const PROGRAM_MAX: Duration = Duration::from_secs(1_500);
 const LONGEST: [&str; 4] = ["conformance", "restart", "keeper", "keep"];
 /// It comes last, when the machine is nearly idle: beside the scenarios its broker may take longer to start than its retention lasts.
 const LAST: &str = "mixed";
+/// They need no broker and keep all processors busy. Beside them, replicas over a broker would miss their deadlines.
+const COMPUTING: [&str; 2] = ["experiment", "simulation"];
 
 /// A program that cargo has built of tests.
 #[derive(Debug, PartialEq, Eq)]
@@ -43,6 +45,10 @@ impl TestProgram {
         let place = |program: &Self| LONGEST.iter().position(|name| *name == program.name).unwrap_or(other(program));
         programs.sort_by(|one, other| (place(one), &one.name).cmp(&(place(other), &other.name)));
         Ok(programs)
+    }
+
+    pub fn is_computing(&self) -> bool {
+        COMPUTING.contains(&self.name.as_str())
     }
 
     /// Of a message of cargo's, if that tells of one.
@@ -83,7 +89,7 @@ pub fn run_all(
     lanes: &[Command],
     tally: &mut Tally,
 ) -> Result<()> {
-    let folder = workspace.cleared("test-output")?;
+    let folder = workspace.target.join("test-output");
     fs::create_dir_all(&folder)?;
     let total = programs.len();
     let waiting = Mutex::new(VecDeque::from(programs));

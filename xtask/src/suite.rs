@@ -160,7 +160,9 @@ impl<'a> Suite<'a> {
             (0..LANES).map(|number| RabbitMq::start_for_tests(workspace, number)).collect::<Result<Vec<_>>>()
         })?;
         let nodes = self.step("start of a RabbitMQ of three nodes", |_| Nodes::start_for_tests(workspace))?;
-        let name = "package for Lambda, and meanwhile tests of the guest's own parts";
+        let computing = programs.extract_if(.., |program| program.is_computing()).collect();
+        let name =
+            "package for Lambda, and meanwhile tests of the guest's own parts, the experiments and the simulation";
         let zip = self.step(name, |suite| {
             thread::scope(|scope| {
                 let packaged = scope.spawn(|| {
@@ -171,8 +173,12 @@ impl<'a> Suite<'a> {
                 brokers[0].announce_to(&mut test);
                 let tested = suite.tests(test.args(["test", "--no-fail-fast", "--package", "dayfly-spin"]));
                 let filled = LocalCluster::fill_cache(Program::built(workspace).path());
+                let mut common = on_hosts("test");
+                suite.tell_whether_to_bless(&mut common);
+                let computed =
+                    harness::run_all(workspace, computing, &common, &[Command::new("cargo")], &mut suite.tally);
                 let packaged = packaged.join().unwrap_or_else(|_| Err(anyhow!("the package was not made: a bug")));
-                tested.and(filled).and(packaged)
+                tested.and(filled).and(computed).and(packaged)
             })
         })?;
         let lint = || {
