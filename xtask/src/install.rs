@@ -20,13 +20,18 @@ use crate::workspace::{Workspace, cargo_home};
 /// The name of the repository that is installed from. Cargo keeps clones of it in folders that begin with it.
 const REPOSITORY: &str = "dayfly-test-install";
 
+/// The large ones of the packages that are compiled again, since their sources lie elsewhere or the tests give them more features.
+/// Optimising them would take most of the time, and shows nothing about installing.
+const UNOPTIMISED: [&str; 9] =
+    ["dayfly", "dayfly-engine", "dayfly-experiments", "hyper", "lapin", "rustix", "tokio", "ureq", "wasmtime"];
+
 /// How long a write may take to reach the other replicas.
 const READ_MAX: Duration = Duration::from_secs(30);
 
 /// Installs in both ways, tries what was installed, and removes all of it.
 pub fn test(workspace: &Workspace, component: &Component) -> Result<()> {
     let folder = workspace.cleared("test-install")?;
-    // So that macros and build scripts are not compiled again.
+    // So that most dependencies, wasmtime's compiler above all, are not compiled again.
     for part in [".fingerprint", "build", "deps"].map(|part| Path::new("release").join(part)) {
         link_dependencies(&workspace.target.join(&part), &folder.join("target").join(part))?;
     }
@@ -74,8 +79,9 @@ fn install_and_try(
     let root = workspace.cleared(folder.join("root"))?;
     let mut install = workspace.cargo();
     install.current_dir(folder).env("CARGO_TARGET_DIR", folder.join("target")).env_remove(component::VARIABLE);
-    // Where the files come from is under test here. Optimising them again would take most of the time.
-    install.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0");
+    for package in UNOPTIMISED {
+        install.arg("--config").arg(format!("profile.release.package.{package}.opt-level=0"));
+    }
     command::run(source(install.args(["install", "--locked", "--root"]).arg(&root)))?;
     try_out(&root.join("bin/dayfly"))
 }
