@@ -10,6 +10,7 @@ use anyhow::{Result, ensure};
 use dayfly_conformance::http::Answer;
 use dayfly_tests::control::control;
 use dayfly_tests::node::{Node, fresh_cluster, settle};
+use dayfly_tests::patience::await_that;
 use serde_json::Value;
 
 /// How long things may take to settle on a busy machine.
@@ -57,6 +58,8 @@ fn lost_disk() -> Result<()> {
     let nodes = [Node::start(&cluster, "a", &log)?, Node::start(&cluster, "b", &log)?];
     nodes.iter().try_for_each(Node::await_ready)?;
     ensure!(increment(&nodes[0])? == 200);
+    let untouched = "/v1/data/gcounter/untouched";
+    nodes[0].client()?.send("POST", untouched, &[], br#"{"increment":7}"#)?.value()?;
     settle(&[&nodes[0], &nodes[1]], PATIENCE)?;
     // Frozen, it has not seen what its inbox holds when that is lost.
     nodes[1].freeze()?;
@@ -75,13 +78,16 @@ fn lost_disk() -> Result<()> {
     settle(&[&nodes[0], &nodes[1]], PATIENCE)?;
     let value = |node: &Node| node.client()?.get("/v1/data/gcounter/k")?.value();
     ensure!(value(&nodes[1])? == 4, "{}", value(&nodes[1])?);
-    // The log is made anew as well: what those that live had in it is read by one that finds nobody.
+    // The new log has only what was written since, until there is a snapshot.
+    ensure!(nodes[0].client()?.send("POST", "/v1/snapshot", &[], b"")?.status == 204);
+    await_that("a snapshot is written", || Ok(nodes[0].status()?.log.written + nodes[1].status()?.log.written > 0))?;
     let [a, b] = nodes;
     a.kill()?;
     b.kill()?;
     let late = Node::start(&cluster, "late", &log)?;
     late.await_ready()?;
     ensure!(value(&late)? == 4, "the log brought {} back", value(&late)?);
+    ensure!(late.client()?.get(untouched)?.value()? == 7);
     late.leave()
 }
 
