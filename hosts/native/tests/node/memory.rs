@@ -24,13 +24,15 @@ fn a_node_gives_back_the_memory_of_what_was_deleted() {
     wait_for(|| process.get("/readyz").status == 200, || process.get("/readyz").text());
     assert_eq!(process.send("POST", VISITS, &json!({ "increment": 1 })).status, 200);
     let empty_mib = resident_mib(&process);
+    // The peak, since it may give memory back before the last removal is answered.
+    let mut full_mib = empty_mib;
     for operation in ["add", "remove"] {
         for first in (0..ELEMENTS).step_by(AT_ONCE) {
             let elements: Vec<String> = (first..first + AT_ONCE).map(|at| format!("element {at}")).collect();
             assert_eq!(process.send("POST", MANY, &json!({ operation: elements })).status, 200);
+            full_mib = full_mib.max(resident_mib(&process));
         }
     }
-    let full_mib = resident_mib(&process);
     assert!(full_mib > empty_mib + 40, "{ELEMENTS} elements took it from {empty_mib} to {full_mib} MiB");
     let is_back = || resident_mib(&process) < empty_mib + (full_mib - empty_mib) / 3;
     wait_for(is_back, || format!("{empty_mib} MiB before, {full_mib} then, {} now", resident_mib(&process)));
