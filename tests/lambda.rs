@@ -188,7 +188,8 @@ fn a_value_survives_freeze_thaw_and_kill() -> Result<()> {
 #[test]
 fn a_function_that_was_frozen_until_the_broker_gave_it_up_connects_anew() -> Result<()> {
     let cluster = fresh_cluster("lambda");
-    let broker = format!("{}?heartbeat=1", broker_url()?);
+    // With a shorter one, a busy machine loses connections by itself.
+    let broker = format!("{}?heartbeat=4", broker_url()?);
     // It stays awake while it is looked for its connections, which takes seconds on a busy machine.
     let function = Function::start(&cluster, &[("DAYFLY_BROKER", &broker), ("DAYFLY_LINGER", "6")])?;
     fill(&function)?;

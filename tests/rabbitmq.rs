@@ -76,8 +76,8 @@ fn fill(node: &Node, prefix: &str, count: usize, bytes: usize) -> Result<()> {
 fn a_replica_frozen_for_longer_than_the_heartbeat_goes_on_where_it_was() {
     run(|| {
         let cluster = fresh_cluster("heartbeat");
-        // The broker gives the connection up after about twice that.
-        let broker = format!("{}?heartbeat=2", broker_url()?);
+        // The broker gives the connection up after two or three times that. With less, a busy machine loses connections by itself.
+        let broker = format!("{}?heartbeat=4", broker_url()?);
         let mut nodes = Vec::new();
         for name in ["a", "b", "c"] {
             nodes.push(Node::start_at(&broker, &cluster, name, &[])?);
@@ -87,7 +87,7 @@ fn a_replica_frozen_for_longer_than_the_heartbeat_goes_on_where_it_was() {
         write(&nodes[2], "/v1/data/gcounter/k", r#"{"increment":1}"#)?;
         nodes[2].freeze()?;
         (0..50).try_for_each(|_| write(&nodes[0], "/v1/data/gcounter/k", r#"{"increment":1}"#))?;
-        thread::sleep(Duration::from_secs(12));
+        thread::sleep(Duration::from_secs(20));
         nodes[2].thaw()?;
         settle(&all(&nodes), PATIENCE)?;
         ensure!(read(&nodes[2], "/v1/data/gcounter/k")? == 51);
