@@ -34,7 +34,8 @@ fn a_node_gives_back_the_memory_of_what_was_deleted() {
         }
     }
     assert!(full_mib > empty_mib + 40, "{ELEMENTS} elements took it from {empty_mib} to {full_mib} MiB");
-    let is_back = || resident_mib(&process) < empty_mib + (full_mib - empty_mib) / 3;
+    // Only half: an instance that takes over during the removals keeps the memory of what was left then.
+    let is_back = || resident_mib(&process) < empty_mib + (full_mib - empty_mib) / 2;
     wait_for(is_back, || format!("{empty_mib} MiB before, {full_mib} then, {} now", resident_mib(&process)));
     // It is the same replica.
     let counted = process.send("POST", VISITS, &json!({ "increment": 2 }));
