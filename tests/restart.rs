@@ -30,6 +30,11 @@ fn a_broker_that_lost_its_disk_is_made_anew_by_those_that_live() {
 }
 
 #[test]
+fn a_replica_that_thaws_after_a_newcomer_made_a_new_log_fills_it() {
+    run(lost_disk_and_newcomer);
+}
+
+#[test]
 fn while_the_broker_is_short_of_memory_reads_are_answered_and_writes_wait() {
     run(alarm);
 }
@@ -51,22 +56,36 @@ fn run(test: impl FnOnce() -> Result<()>) {
     }
 }
 
-/// `reset` takes all queues, exchanges and messages from the broker, and its log with them.
+/// Takes all queues, exchanges and messages from the broker, and its log with them.
+fn lose_disk() -> Result<()> {
+    ["stop_app", "reset", "start_app"].into_iter().try_for_each(|command| control(&[command]).map(drop))
+}
+
+/// A key that is not written after the loss: an increment would bring its writer's whole total into the new log.
+const UNTOUCHED: &str = "/v1/data/gcounter/untouched";
+
+/// Kills the nodes once they have nothing left to do for the log, and starts one that has only the log.
+fn outlive<const N: usize>(cluster: &str, nodes: [Node; N]) -> Result<Node> {
+    await_that("a snapshot is written", || Ok(nodes[0].status()?.log.snapshot > 0))?;
+    settle(&nodes.each_ref(), PATIENCE)?;
+    nodes.into_iter().try_for_each(Node::kill)?;
+    let late = Node::start(cluster, "late", &["--log"])?;
+    late.await_ready()?;
+    Ok(late)
+}
+
 fn lost_disk() -> Result<()> {
     let cluster = fresh_cluster("disk");
     let log = ["--log"];
     let nodes = [Node::start(&cluster, "a", &log)?, Node::start(&cluster, "b", &log)?];
     nodes.iter().try_for_each(Node::await_ready)?;
     ensure!(increment(&nodes[0])? == 200);
-    let untouched = "/v1/data/gcounter/untouched";
-    nodes[0].client()?.send("POST", untouched, &[], br#"{"increment":7}"#)?.value()?;
+    nodes[0].client()?.send("POST", UNTOUCHED, &[], br#"{"increment":7}"#)?.value()?;
     settle(&[&nodes[0], &nodes[1]], PATIENCE)?;
     // Frozen, it has not seen what its inbox holds when that is lost.
     nodes[1].freeze()?;
     ensure!(increment(&nodes[0])? == 200);
-    control(&["stop_app"])?;
-    control(&["reset"])?;
-    control(&["start_app"])?;
+    lose_disk()?;
     nodes[1].thaw()?;
     nodes.iter().try_for_each(Node::await_ready)?;
     for node in &nodes {
@@ -78,16 +97,26 @@ fn lost_disk() -> Result<()> {
     settle(&[&nodes[0], &nodes[1]], PATIENCE)?;
     let value = |node: &Node| node.client()?.get("/v1/data/gcounter/k")?.value();
     ensure!(value(&nodes[1])? == 4, "{}", value(&nodes[1])?);
-    // The new log has only what was written since, until there is a snapshot.
-    ensure!(nodes[0].client()?.send("POST", "/v1/snapshot", &[], b"")?.status == 204);
-    await_that("a snapshot is written", || Ok(nodes[0].status()?.log.written + nodes[1].status()?.log.written > 0))?;
-    let [a, b] = nodes;
-    a.kill()?;
-    b.kill()?;
-    let late = Node::start(&cluster, "late", &log)?;
-    late.await_ready()?;
+    let late = outlive(&cluster, nodes)?;
     ensure!(value(&late)? == 4, "the log brought {} back", value(&late)?);
-    ensure!(late.client()?.get(untouched)?.value()? == 7);
+    ensure!(late.client()?.get(UNTOUCHED)?.value()? == 7);
+    late.leave()
+}
+
+fn lost_disk_and_newcomer() -> Result<()> {
+    let cluster = fresh_cluster("newlog");
+    let old = Node::start(&cluster, "old", &["--log"])?;
+    old.await_ready()?;
+    old.client()?.send("POST", UNTOUCHED, &[], br#"{"increment":7}"#)?.value()?;
+    old.freeze()?;
+    lose_disk()?;
+    let newcomer = Node::start(&cluster, "newcomer", &["--log"])?;
+    newcomer.await_ready()?;
+    ensure!(increment(&newcomer)? == 200);
+    old.thaw()?;
+    let late = outlive(&cluster, [old, newcomer])?;
+    ensure!(late.client()?.get(UNTOUCHED)?.value()? == 7);
+    ensure!(late.client()?.get("/v1/data/gcounter/k")?.value()? == 1);
     late.leave()
 }
 

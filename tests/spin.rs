@@ -383,6 +383,23 @@ fn a_wrong_setting_is_told_by_the_name_of_its_variable() -> Result<()> {
 }
 
 #[test]
+fn a_log_that_is_turned_on_later_gets_what_the_store_has() -> Result<()> {
+    let cluster = fresh_cluster("spin");
+    let state = StateFolder::new()?;
+    let application = start(&cluster, &state, &[])?;
+    add(&application, "x")?.value()?;
+    application.kill()?;
+    let application = start(&cluster, &state, &[("log_mib", "16")])?;
+    application.begin_linger(60)?;
+    await_that("a snapshot is written", || Ok(application.status()?.log.written > 0))?;
+    application.kill()?;
+    let node = Node::start(&cluster, "late", &["--log-mib", "16", "--store-mib", "2"])?;
+    node.await_ready()?;
+    ensure!(node.client()?.get("/v1/data/orset/k")?.value()? == json!(["x"]));
+    node.leave()
+}
+
+#[test]
 fn no_inbox_of_an_instance_outlives_it_for_long() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let states = [StateFolder::new()?, StateFolder::new()?];

@@ -17,7 +17,8 @@ use std::cell::{Cell, RefCell};
 
 use bindings::exports::dayfly::replica::types::Effects;
 use bindings::exports::dayfly::replica::{
-    access, api, bursts, calls, changes, checkpoint, folding, inbox, leases, lifecycle, moving, outbox, overlay,
+    access, api, bursts, calls, changes, checkpoint, folding, inbox, leases, lifecycle, log_check, moving, outbox,
+    overlay,
 };
 use dayfly_core::api::{Gate, Pass};
 use dayfly_core::effect::Receipt;
@@ -191,6 +192,12 @@ impl folding::Guest for Component {
 impl leases::Guest for Component {
     fn reconnected() {
         with_replica(|replica, _| replica.reconnected());
+    }
+}
+
+impl log_check::Guest for Component {
+    fn doubt() -> Effects {
+        with_replica(Replica::doubt_log).into()
     }
 }
 

@@ -38,6 +38,7 @@ use crate::member::{LEASE_MAX_MS, Members, name_from};
 use crate::repair::recent_roots::RecentRoots;
 use crate::repair::{Bounds, Repair};
 use crate::spread::combining::Gathering;
+use crate::spread::log_check::LogCheck;
 use crate::spread::outbox::{Outbox, Written};
 use crate::spread::overlay::Overlay;
 use crate::spread::share_watch::ShareWatch;
@@ -95,6 +96,7 @@ pub struct Replica {
     /// Tallies with writers that are unknown here, until repair brings these writers.
     unread: Vec<Tally>,
     log: Log,
+    log_check: LogCheck,
     /// `None`: it sends to everyone.
     overlay: Option<Overlay>,
     /// The greatest frame number in an earlier overlay.
@@ -180,6 +182,7 @@ impl Replica {
             tell_loading_at: None,
             unread: Vec::new(),
             log: Log::new(config.log_bytes),
+            log_check: LogCheck::default(),
             overlay: None,
             link_numbers: 0,
             messages: 0,
@@ -435,6 +438,9 @@ impl Replica {
         self.share_watch = ShareWatch::default();
         self.unread.clear();
         self.log.abandon();
+        if !self.log_check.is_done() {
+            self.log_check.doubt();
+        }
         if let Some(overlay) = &mut self.overlay {
             overlay.start_anew(&self.name, turn.now);
         }
@@ -463,6 +469,7 @@ impl Replica {
             && self.outbox.is_settled()
             && self.gathering.due().is_none()
             && self.log.first_message().is_none()
+            && !self.log_check.is_urgent()
             && self.to_redo.is_empty()
             && self.corrections.due.is_none()
             && self.claims.is_empty()
@@ -492,7 +499,8 @@ impl Replica {
                 && !self.triggers.is_imminent(turn.now)
                 && self.overlay.as_ref().is_none_or(|overlay| overlay.is_idle() && overlay.agrees()),
             started_anew: self.started_anew,
-            replay: self.is_awake && (self.repair.wants_replay() || self.log.wants_replay()),
+            replay: self.is_awake
+                && (self.repair.wants_replay() || self.log.wants_replay() || self.log_check.wants_replay()),
             done_with,
         }
     }

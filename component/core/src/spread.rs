@@ -5,9 +5,10 @@
 //!   ([`combining`]; [`share_watch`] notices if it does not);
 //! - *along an overlay*, if the host has named neighbours: each replica sends to those alone, and they pass it on ([`overlay`]).
 //!
-//! A broker may also keep what was sent to everyone, as a log ([`snapshot`]).
+//! A broker may also keep what was sent to everyone, as a log ([`snapshot`]; [`log_check`] fills one that the broker has lost).
 
 pub mod combining;
+pub mod log_check;
 pub mod outbox;
 pub mod overlay;
 pub mod share_watch;

@@ -126,6 +126,8 @@ impl Node {
             Task::Invoke(Asked::Look) => return self.look(counter),
             // Takes no time, and stands in no trace.
             Task::Reconnected => return self.instance.as_mut().map_or(Ok(()), Instance::reconnected),
+            // The model of the broker loses nothing.
+            Task::DoubtLog => return Ok(()),
             Task::Connect => {
                 self.links += 1;
                 self.link = Some(self.links);

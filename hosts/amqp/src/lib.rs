@@ -37,7 +37,7 @@ pub use names::Names;
 pub use prefetch::{ANYONE_PREFETCH, LOG_PREFETCH, PREFETCH};
 pub use publication::{Publication, Route, Verdict};
 pub use queue::{Argument, Arguments, Queue};
-pub use refusal::{Hints, Refusal, is_of_node_down, is_of_other_type};
+pub use refusal::{Hints, Refusal, is_of_no_queue, is_of_node_down, is_of_other_type};
 pub use secret::Secret;
 pub use source::Source;
 pub use url::{has_bare_separator, masked};

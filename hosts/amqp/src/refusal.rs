@@ -45,10 +45,14 @@ fn is_of_other_size(said: &str) -> bool {
     said.contains("x-max-length-bytes") && said.contains(".log'")
 }
 
-/// Whether the broker answered with this code and text because the node that has a queue is down. Of a queue that there is not it
-/// says with the same code that there is "no queue".
+/// Whether the broker answered with this code and text because a queue does not exist.
+pub fn is_of_no_queue(code: u16, said: &str) -> bool {
+    code == code::NOT_FOUND && said.contains("no queue '")
+}
+
+/// Whether it did so because the node that has a queue is down. The code is the same.
 pub fn is_of_node_down(code: u16, said: &str) -> bool {
-    code == code::NOT_FOUND && said.contains("queue '") && !said.contains("no queue '")
+    code == code::NOT_FOUND && said.contains("queue '") && !is_of_no_queue(code, said)
 }
 
 impl Hints {

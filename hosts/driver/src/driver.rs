@@ -73,6 +73,8 @@ pub struct Driver<H: Host> {
     is_attached: bool,
     /// A link was lost, and the component has not been told.
     has_lost_link: bool,
+    /// The broker may have lost the log, and the component has not been told.
+    doubts_log: bool,
     backoff: Backoff,
     /// Where the turn has got to.
     step: usize,
@@ -133,6 +135,7 @@ impl<H: Host> Driver<H> {
             link: LinkState::Down(now.steady),
             is_attached: false,
             has_lost_link: false,
+            doubts_log: false,
             backoff: Backoff::default(),
             step: 0,
             actions: VecDeque::new(),
@@ -259,6 +262,11 @@ impl<H: Host> Driver<H> {
     /// The broker did not confirm the end of a link, so it may still hold messages for it.
     pub fn abandoned_link(&mut self) {
         self.has_lost_link = true;
+    }
+
+    /// The log, or an inbox that the replica had, was not there when the host connected.
+    pub fn doubt_log(&mut self) {
+        self.doubts_log = true;
     }
 
     /// What came over the link and was not taken in comes again; what was published may or may not have arrived.

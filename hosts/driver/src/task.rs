@@ -23,6 +23,8 @@ pub enum Task<H: Host> {
     Invoke(H::Request),
     /// Call `leases.reconnected`, if the component has it.
     Reconnected,
+    /// Call `log-check.doubt`, if the component has it.
+    DoubtLog,
     /// Call `bursts.send`, if the component has it.
     SendBurst,
     /// Ask the component how many writes are not with the broker (`unsettled` in `GET /v1/status`), and give the number to

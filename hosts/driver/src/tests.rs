@@ -128,6 +128,7 @@ impl Rig {
                 self.driver.park(request, self.now());
                 format!("park {request}")
             }
+            Task::DoubtLog => return "doubt log".to_owned(),
             Task::Reconnected => return "reconnected".to_owned(),
             Task::Invoke(request) => {
                 if let Some(id) = self.after.take() {

@@ -100,6 +100,27 @@ impl Broker for AmqpBroker {
         })
     }
 
+    fn may_have_lost_log<'a>(&'a self, inbox: Option<&'a str>) -> BoxFuture<'a, Result<bool, BrokerError>> {
+        Box::pin(async move {
+            let Shared { config, names, consuming, .. } = &*self.shared;
+            if config.log_bytes == 0 {
+                return Ok(false);
+            }
+            let seat = consuming.take().await?;
+            let look = async {
+                let channel = seat.channel().await?;
+                for queue in inbox.map(|name| names.inbox(name)).iter().chain([&names.log]) {
+                    if topology::is_absent(&channel, queue).await? {
+                        seat.note_declared(false);
+                        return Ok(true);
+                    }
+                }
+                Ok(false)
+            };
+            self.shared.in_time(&seat, look).await
+        })
+    }
+
     fn read_log(&self) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>> {
         Box::pin(async move {
             let shared = &self.shared;

@@ -33,6 +33,12 @@ pub trait Broker: Send + Sync {
         Box::pin(std::future::ready(None))
     }
 
+    /// Whether the cluster is to have a log, and that or the inbox of this name is absent. To be asked before [`Broker::attach`], which
+    /// makes both. The inbox counts because another replica may have made a new log already.
+    fn may_have_lost_log<'a>(&'a self, _inbox: Option<&'a str>) -> BoxFuture<'a, Result<bool, BrokerError>> {
+        Box::pin(std::future::ready(Ok(false)))
+    }
+
     /// Opens the log at its beginning. A cluster that keeps none is [`BrokerError::Refused`]. It needs no link, and
     /// any number of readers may be open.
     fn read_log(&self) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>>;

@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use self::archived::{Archived, Step, next_step};
 use self::calling::{Called, next_called};
-use self::connection::{Attaching, attached, next_event};
+use self::connection::{Attaching, Attempt, attached, next_event};
 pub(crate) use self::counters::Counters;
 pub use self::counters::{Latency, Received, Sent, Traffic, Volume};
 use self::native::{Asked, Clock, Native, Reply, Waiting};
@@ -35,7 +35,7 @@ use self::replay::{LogRead, Read, Reading, next_read};
 use self::stored::{Saving, Storing, saved};
 pub use self::watches::Watched;
 use self::watches::Watches;
-use crate::broker::{Attachment, Broker, BrokerError, Link, LinkEvent};
+use crate::broker::{Attachment, Broker, Link, LinkEvent};
 use crate::checkpoint::VaultError;
 use crate::contract::{Effects, Receipt, Request, Response, Timestamp};
 use crate::instance::Instance;
@@ -112,6 +112,8 @@ pub(crate) struct Begun {
     pub(crate) instance: Instance,
     /// What its start asked for.
     pub(crate) effects: Effects,
+    /// The broker had no log for it.
+    pub(crate) doubts_log: bool,
 }
 
 /// One replica, and the ways to all that it needs.
@@ -176,7 +178,7 @@ enum Turn {
     /// None: nobody can give a command any more.
     Command(Option<Command>),
     Event(LinkEvent),
-    Attached(Result<Box<dyn Link>, BrokerError>),
+    Attached(Attempt),
     Read(Read),
     Saved((u64, Result<(), VaultError>)),
     Archive(Step),
@@ -187,7 +189,7 @@ enum Turn {
 impl Drive {
     pub(crate) fn new(
         commands: mpsc::Receiver<Command>,
-        Begun { runtime, instance, effects }: Begun,
+        Begun { runtime, instance, effects, doubts_log }: Begun,
         broker: Arc<dyn Broker>,
         attachment: Attachment,
         link: Box<dyn Link>,
@@ -208,6 +210,9 @@ impl Drive {
         };
         let mut driver = Driver::new(policy, clock.now());
         driver.linked(0, clock.now());
+        if doubts_log {
+            driver.doubt_log();
+        }
         let mut drive = Self {
             driver,
             clock,
@@ -446,6 +451,11 @@ impl Drive {
                 }
                 Task::Invoke(asked) => self.invoke(asked)?,
                 Task::Reconnected => self.instance.reconnected()?,
+                Task::DoubtLog => {
+                    if let Some(effects) = self.instance.doubt_log()? {
+                        self.take(effects);
+                    }
+                }
                 Task::SendBurst => {
                     if let Some(effects) = self.instance.send_burst()? {
                         self.take(effects);

@@ -253,6 +253,13 @@ impl Instance {
         self.call(|store, _| reconnected.typed::<(), ()>(&*store)?.call(store, ()))
     }
 
+    /// `log-check.doubt`; none if the component is earlier than that.
+    pub fn doubt_log(&mut self) -> Result<Option<Effects>, Lost> {
+        let doubt = function(&mut self.store, &self.instance, "dayfly:replica/log-check@0.1.0", "doubt");
+        let Some(doubt) = doubt else { return Ok(None) };
+        self.call(|store, _| Ok(Some(doubt.typed::<(), (Effects,)>(&*store)?.call(store, ())?.0)))
+    }
+
     /// `calls.allow`, before [`Self::start`] or [`Self::unpack`]. A component that is earlier than that calls nobody.
     pub fn allow_calls(&mut self, hosts: &str) -> Result<(), CallError> {
         let (Some(allow), Some(take)) = (self.function_of_calls("allow"), self.function_of_calls("take")) else {

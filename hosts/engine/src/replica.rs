@@ -132,11 +132,12 @@ impl Replica {
         }
         let started = instance.start(&options.config).map_err(failed)?;
         let attachment = Attachment { name: started.name.clone(), retention_ms: options.config.retention_ms };
+        let doubts_log = broker.may_have_lost_log(None).await.map_err(StartError::Broker)?;
         // Declared before the first frame is published, and consumed from then on: what comes while it is filled waits.
         let link = broker.attach(attachment.clone()).await.map_err(StartError::Broker)?;
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
         let (name, incarnation) = (started.name, started.incarnation);
-        let begun = drive::Begun { runtime: runtime.clone(), instance, effects: started.effects };
+        let begun = drive::Begun { runtime: runtime.clone(), instance, effects: started.effects, doubts_log };
         let drive = drive::Drive::new(receiver, begun, broker, attachment, link, options);
         let (report, news, counters) = (drive.report(), drive.news(), drive.counters());
         let task = tokio::spawn(drive.run()).abort_handle();

@@ -50,6 +50,7 @@ mod bindings {
                 import dayfly:replica/folding@0.1.0;
                 import dayfly:replica/leases@0.1.0;
                 import dayfly:replica/calls@0.1.0;
+                import dayfly:replica/log-check@0.1.0;
             }
         ",
         runtime_path: "spin_sdk::wit_bindgen::rt",

@@ -92,6 +92,8 @@ pub struct Session {
     asked: [VecDeque<Request>; CHANNELS],
     /// Queues that exist as another type than they were to be, and which of [`dayfly_amqp::Queue::ways`] they are declared in.
     ways: BTreeMap<String, usize>,
+    /// The log did not exist, and the host has not been told.
+    log_was_absent: bool,
     /// Per channel, from the first: the message that is on its way.
     contents: [Content; CHANNELS],
     outbox: Outbox,
@@ -128,6 +130,7 @@ impl Session {
             pulse: Pulse::new(now_ms),
             asked: Default::default(),
             ways: BTreeMap::new(),
+            log_was_absent: false,
             contents: Default::default(),
             outbox: Outbox::new(),
             ledger: Ledger::default(),

@@ -6,6 +6,7 @@ use dayfly_core::cell::DataType;
 use dayfly_core::digest::Digest;
 use dayfly_core::effect::Route;
 use dayfly_core::frame::{Body, Frame};
+use dayfly_core::replica::Replica;
 use dayfly_simulation::cluster::Cluster;
 use dayfly_simulation::node::NodeId;
 use dayfly_simulation::plan::Plan;
@@ -202,6 +203,82 @@ fn a_combiner_killed_in_the_midst_of_a_snapshot_has_a_successor_that_writes_it()
     let reader = join(&mut cluster, "reader", false);
     cluster.replay(reader, &bodies, true).expect("a replay");
     assert_eq!(count(&mut cluster, reader), 601);
+}
+
+/// The broker loses all that it has, while every replica is frozen.
+fn lose_disk(cluster: &mut Cluster<'_>) {
+    cluster.run_for(1_000).expect("a run");
+    cluster.broker = dayfly_broker::Broker::new(cluster.broker.bounds);
+}
+
+/// Wakes a replica whose host finds its inbox gone.
+fn wake_in_doubt(cluster: &mut Cluster<'_>, id: NodeId) {
+    cluster.wake(id, crate::LEASE_MS).expect("a wake");
+    cluster.call_core(id, Replica::doubt_log).expect("a call");
+}
+
+/// How many elements a replica has that starts after all have died.
+fn count_in_log(cluster: &mut Cluster<'_>) -> usize {
+    cluster.living().into_iter().for_each(|id| cluster.kill(id));
+    let next = join(cluster, "next", false);
+    agree(cluster);
+    count(cluster, next)
+}
+
+#[test]
+fn a_lost_log_is_filled_though_the_combiner_is_a_newcomer_that_lacks_the_database_at_first() {
+    let mut cluster = cluster(logging());
+    let old = join(&mut cluster, "old", true);
+    add(&mut cluster, old, 0..200);
+    cluster.suspend(old).expect("a freeze");
+    lose_disk(&mut cluster);
+    let newcomer = join(&mut cluster, "newcomer", false);
+    agree(&mut cluster);
+    add(&mut cluster, newcomer, 200..201);
+    // The newcomer cannot ask for what it lacks.
+    cluster.gate =
+        Some(Box::new(move |id, frame| id != newcomer || !matches!(frame.route, Route::One(_) | Route::Anyone)));
+    wake_in_doubt(&mut cluster, old);
+    cluster.run_for(5_000).expect("a run");
+    assert!(cluster.log_mark.snapshot > 0 && count(&mut cluster, newcomer) == 1, "it has written a snapshot too early");
+    cluster.gate = None;
+    cluster.run_for(60_000).expect("a run");
+    assert_eq!(count_in_log(&mut cluster), 201);
+}
+
+#[test]
+fn a_removal_that_only_a_late_replica_has_reaches_the_new_log() {
+    let mut cluster = cluster(logging());
+    let [early, late] = ["early", "late"].map(|name| join(&mut cluster, name, name == "early"));
+    agree(&mut cluster);
+    add(&mut cluster, early, 0..20);
+    agree(&mut cluster);
+    cluster.suspend(early).expect("a freeze");
+    cluster.run_for(1_000).expect("a run");
+    operate(&mut cluster, late, "set", DataType::OrSet, Deed::Remove(vec!["3".into()]));
+    cluster.suspend(late).expect("a freeze");
+    lose_disk(&mut cluster);
+    for id in [early, late] {
+        wake_in_doubt(&mut cluster, id);
+        cluster.run_for(60_000).expect("a run");
+    }
+    assert_eq!(count_in_log(&mut cluster), 19);
+}
+
+#[test]
+fn a_log_that_has_everything_is_read_and_gets_no_snapshot() {
+    let mut cluster = cluster(logging());
+    let first = join(&mut cluster, "first", true);
+    add(&mut cluster, first, 0..20);
+    operate(&mut cluster, first, "set", DataType::OrSet, Deed::Remove(vec!["3".into()]));
+    operate(&mut cluster, first, "k", DataType::GCounter, Deed::Count(1));
+    agree(&mut cluster);
+    cluster.tap();
+    cluster.call_core(first, Replica::doubt_log).expect("a call");
+    assert!(cluster.node(first).replaying.is_some());
+    agree(&mut cluster);
+    cluster.run_for(60_000).expect("a run");
+    assert_eq!(pieces(&cluster), 0);
 }
 
 fn is_piece(body: &[u8]) -> bool {

@@ -30,6 +30,8 @@ pub(super) enum Deadline {
     Overlay,
     /// Request or continue a snapshot for the log.
     Snapshot,
+    /// Read a log that may lack the state of this replica.
+    LogCheck,
     /// Remove what has ended.
     End,
     /// Undo repeated requests, and subtract deleted totals that came back.
@@ -49,7 +51,7 @@ pub(super) enum Deadline {
 }
 
 impl Deadline {
-    const OF_REPLICATION: [Self; 12] = [
+    const OF_REPLICATION: [Self; 13] = [
         Self::Combined,
         Self::Burst,
         Self::Resend,
@@ -58,6 +60,7 @@ impl Deadline {
         Self::Beat,
         Self::Overlay,
         Self::Snapshot,
+        Self::LogCheck,
         Self::End,
         Self::Correct,
         Self::Fold,
@@ -149,6 +152,10 @@ impl Replica {
             Deadline::Beat => self.beat_at,
             Deadline::Overlay => self.overlay.as_ref().filter(|_| self.is_awake).and_then(Overlay::due),
             Deadline::Snapshot => self.log.due().filter(|_| self.is_awake && self.repair.is_complete()),
+            Deadline::LogCheck => {
+                let due = self.log_check.due(self.log.mark().snapshot)?;
+                (self.is_awake && self.repair.is_complete() && !self.log.wants_replay()).then_some(due)
+            }
             Deadline::End => self.store.next_end().filter(|_| is_whole()),
             Deadline::Correct => {
                 let due = self.corrections.due.filter(|_| is_whole())?;

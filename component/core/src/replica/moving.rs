@@ -24,6 +24,7 @@ impl Replica {
     pub fn pack(&self, now: Timestamp) -> Option<Vec<Vec<u8>>> {
         let is_alone = self.overlay.is_none()
             && self.unread.is_empty()
+            && self.log_check.is_done()
             && !self.triggers.is_imminent(now)
             && !self.share_watch.is_owed()
             && self.store.late.dots.is_empty();

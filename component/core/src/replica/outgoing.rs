@@ -58,8 +58,11 @@ impl Replica {
         }
     }
 
-    /// Requests a snapshot from the combiner if one is due. As combiner, writes the next pieces of one.
+    /// Checks a log that is in doubt, and requests a snapshot from the combiner if one is due. As combiner, writes the next pieces of one.
     pub(super) fn tend_log(&mut self, turn: &mut Turn<'_>) {
+        if self.is_due(Deadline::LogCheck, turn.now) {
+            self.log_check.begin_replay(&self.store);
+        }
         if self.log.asks(turn) {
             self.send(Route::Combiner, Body::SnapshotDue, None, turn);
         }

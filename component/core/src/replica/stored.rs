@@ -46,6 +46,11 @@ impl Replica {
             self.note_replayed(frame.log.snapshot, frame.complete);
             self.log.merge(frame.log);
             match frame.body {
+                Body::Delta(_) | Body::Lease(_) if self.log_check.wants_replay() => {
+                    let chunk = writes.into_chunk();
+                    self.log_check.note(&chunk);
+                    self.join(&chunk, None, turn);
+                }
                 // Shares are not logged, but a host may have stored some beside its checkpoint.
                 Body::Delta(_) | Body::Share(_) | Body::Lease(_) => self.join_writes(writes, turn),
                 Body::Combined(Combined { members: _, tally, chunk: _ }) => {
@@ -62,10 +67,23 @@ impl Replica {
             self.tell_loading_at = None;
             self.repair.end_replay();
             self.log.end_replay();
+            if self.log_check.end_replay(&self.store, self.log.mark().snapshot, turn.now) {
+                self.log.make_due();
+            }
             self.work(turn);
         } else {
             self.tell_loading(turn);
         }
+        self.effects(turn)
+    }
+
+    /// The log may lack what this replica has.
+    pub fn doubt_log(&mut self, turn: &mut Turn<'_>) -> Effects {
+        self.begin(turn);
+        if self.config.log_bytes > 0 {
+            self.log_check.doubt();
+        }
+        self.work(turn);
         self.effects(turn)
     }
 

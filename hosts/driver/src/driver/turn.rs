@@ -31,7 +31,7 @@ use Outcome::{Anew, Last, More, Next, Once, Over};
 type Step<H> = fn(&mut Driver<H>, Now) -> Outcome<H>;
 
 impl<H: Host> Driver<H> {
-    const STEPS: [Step<H>; 21] = [
+    const STEPS: [Step<H>; 22] = [
         Self::disconnect,
         Self::thaw,
         Self::connect,
@@ -39,6 +39,7 @@ impl<H: Host> Driver<H> {
         Self::start_anew,
         Self::announce,
         Self::report_reconnection,
+        Self::report_lost_log,
         Self::settle,
         Self::suspend_or_leave,
         Self::receive,
@@ -166,6 +167,11 @@ impl<H: Host> Driver<H> {
     /// Before anything that came over the new link.
     fn report_reconnection(&mut self, _: Now) -> Outcome<H> {
         if self.is_linked() && std::mem::take(&mut self.has_lost_link) { Once(Task::Reconnected) } else { Next }
+    }
+
+    fn report_lost_log(&mut self, _: Now) -> Outcome<H> {
+        let can_check = self.is_awake() && self.is_linked();
+        if can_check && std::mem::take(&mut self.doubts_log) { Once(Task::DoubtLog) } else { Next }
     }
 
     fn settle(&mut self, _: Now) -> Outcome<H> {

@@ -58,6 +58,11 @@ pub(super) fn is_of_other_type(error: &Error) -> bool {
     said(error).is_some_and(|(code, said)| dayfly_amqp::is_of_other_type(code, said))
 }
 
+/// Whether a queue is absent.
+pub(super) fn is_of_no_queue(error: &Error) -> bool {
+    said(error).is_some_and(|(code, said)| dayfly_amqp::is_of_no_queue(code, said))
+}
+
 /// Whether a queue cannot be reached because the node of the broker that has it is down.
 pub(super) fn is_of_node_down(error: &Error) -> bool {
     said(error).is_some_and(|(code, said)| dayfly_amqp::is_of_node_down(code, said))

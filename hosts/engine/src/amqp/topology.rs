@@ -7,7 +7,7 @@ use lapin::{Channel, ExchangeKind};
 
 use super::AmqpConfig;
 use super::pool::Seat;
-use super::refusal::{Refused, is_of_other_type};
+use super::refusal::{Refused, is_of_no_queue, is_of_other_type};
 use crate::broker::BrokerError;
 
 /// Arguments as lapin has them.
@@ -77,6 +77,14 @@ pub(super) async fn look_at(channel: &Channel, queue: &str) -> Result<Standing, 
     let passive = QueueDeclareOptions { passive: true, ..QueueDeclareOptions::default() };
     let found = channel.queue_declare(queue.into(), passive, FieldTable::default()).await?;
     Ok(Standing { messages: found.message_count(), consumers: found.consumer_count() })
+}
+
+/// Whether a queue does not exist. Then the channel is closed.
+pub(super) async fn is_absent(channel: &Channel, queue: &str) -> Result<bool, BrokerError> {
+    match look_at(channel, queue).await {
+        Err(error) if is_of_no_queue(&error) => Ok(true),
+        found => found.map(|_| false).refused(|| format!("looking for the queue {queue}")),
+    }
 }
 
 pub(super) async fn declare(channel: &Channel, queue: &str, arguments: FieldTable) -> Result<Standing, BrokerError> {

@@ -10,13 +10,20 @@ use crate::broker::{BoxFuture, BrokerError, Link, LinkEvent, PROBE_MAX};
 use crate::report::Ended;
 
 /// An attempt to connect.
-pub(super) type Attaching = BoxFuture<'static, Result<Box<dyn Link>, BrokerError>>;
+pub(super) type Attaching = BoxFuture<'static, Attempt>;
+
+/// How it ended.
+pub(super) struct Attempt {
+    link: Result<Box<dyn Link>, BrokerError>,
+    /// Also told of one that failed: it may have made the queues, and the next one finds them.
+    doubts_log: bool,
+}
 
 /// How long one attempt may take: a broker that takes a connection and says nothing is away.
 const ATTACH_MAX: Duration = Duration::from_secs(20);
 
 /// Waits for an attempt; forever, without one.
-pub(super) async fn attached(attaching: Option<&mut Attaching>) -> Result<Box<dyn Link>, BrokerError> {
+pub(super) async fn attached(attaching: Option<&mut Attaching>) -> Attempt {
     match attaching {
         Some(attaching) => attaching.await,
         None => std::future::pending().await,
@@ -35,17 +42,26 @@ impl Drive {
     pub(super) fn begin_attaching(&mut self) {
         let (broker, attachment) = (Arc::clone(&self.broker), self.attachment.clone());
         self.attaching = Some(Box::pin(async move {
-            match timeout(ATTACH_MAX, broker.attach(attachment)).await {
-                Ok(outcome) => outcome,
+            let mut doubts_log = false;
+            let attach = async {
+                doubts_log = broker.may_have_lost_log(Some(&attachment.name)).await?;
+                broker.attach(attachment).await
+            };
+            let link = match timeout(ATTACH_MAX, attach).await {
+                Ok(link) => link,
                 Err(_) => Err(BrokerError::Unreachable(format!("no answer within {} s", ATTACH_MAX.as_secs()))),
-            }
+            };
+            Attempt { link, doubts_log }
         }));
     }
 
     /// Takes in how an attempt ended.
-    pub(super) fn adopt(&mut self, outcome: Result<Box<dyn Link>, BrokerError>) -> Result<(), End> {
+    pub(super) fn adopt(&mut self, Attempt { link, doubts_log }: Attempt) -> Result<(), End> {
         self.attaching = None;
-        match outcome {
+        if doubts_log {
+            self.driver.doubt_log();
+        }
+        match link {
             Ok(link) => {
                 self.counters.attached(link.backlog(), std::mem::take(&mut self.broke));
                 // One that was awake all the time has answered all the time.

@@ -10,7 +10,7 @@ use spin_sdk::wit_bindgen::spawn;
 
 use super::bindings::dayfly::replica::outbox::{self, Receipt, Verdict};
 use super::bindings::dayfly::replica::types::{self, Effects, Frame};
-use super::bindings::dayfly::replica::{checkpoint, inbox, leases, lifecycle};
+use super::bindings::dayfly::replica::{checkpoint, inbox, leases, lifecycle, log_check};
 use super::clock::{now, now_ms, pause, random};
 use super::host::{Host, State};
 use super::invoking::Parked;
@@ -93,6 +93,7 @@ impl Host {
         while let Some(task) = self.next_task() {
             let effects = match task {
                 Task::Tick => lifecycle::tick(),
+                Task::DoubtLog => log_check::doubt(),
                 Task::Leave => lifecycle::leave(),
                 Task::Wake(until_ms) => lifecycle::wake(until_ms),
                 Task::Settle(receipts) => {

@@ -189,6 +189,9 @@ impl State {
     /// The next thing that has come over the link; whether there was one.
     fn hear(&mut self) -> bool {
         let Some(link) = self.link.as_mut().filter(|link| self.has_begun || !link.is_ready) else { return false };
+        if link.session.take_absent_log() {
+            self.driver.doubt_log();
+        }
         let trouble = match link.session.next_event() {
             None => return false,
             Some(SessionEvent::Delivered(Delivery { source, tag, body, .. })) => {

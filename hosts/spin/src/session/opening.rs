@@ -4,7 +4,7 @@
 
 use amq_protocol::protocol::{AMQPClass, basic, channel, confirm, connection, exchange, queue};
 use amq_protocol::types::{AMQPValue, FieldTable};
-use dayfly_amqp::{PREFETCH, Queue, Refusal, TAKE_OVER_MAX, is_of_other_type};
+use dayfly_amqp::{PREFETCH, Queue, Refusal, TAKE_OVER_MAX, is_of_no_queue, is_of_other_type};
 
 use super::dispatch::UNASKED;
 use super::header::Start;
@@ -143,6 +143,9 @@ impl Session {
             self.ask_for_channel(number);
         }
         self.ask_for_confirms(PUBLISH);
+        if self.opening.bounds.log_bytes > 0 {
+            self.look_at(Request::FindLog, &self.opening.names.log.clone());
+        }
         self.declare();
         Ok(())
     }
@@ -167,19 +170,21 @@ impl Session {
         queues
     }
 
-    /// The broker has closed a channel with this code and text. If it did so only because a queue exists as one of another type, all
-    /// is declared once more, and that one as it may have been made. Otherwise false.
+    /// The broker has closed a channel with this code and text. If it did so only because the log is absent, or because a queue exists as
+    /// one of another type, all is declared once more, and that queue as it may have been made. Otherwise false.
     pub(super) fn declares_otherwise(&mut self, number: u16, code: u16, said: &str) -> bool {
         let is_declaring = number == CONSUME && matches!(self.phase, Phase::Declaring { .. });
-        let refused = match self.asked[index(number)].front() {
-            Some(Request::Declare(queue)) if is_declaring && is_of_other_type(code, said) => queue.clone(),
+        match self.asked[index(number)].front() {
+            Some(Request::FindLog) if is_declaring && is_of_no_queue(code, said) => self.log_was_absent = true,
+            Some(Request::Declare(refused)) if is_declaring && is_of_other_type(code, said) => {
+                let queue = self.queues().into_iter().find(|queue| queue.name == *refused);
+                let way = self.ways.entry(refused.clone()).or_default();
+                *way += 1;
+                if *way >= queue.map_or(0, |queue| queue.ways().len()) {
+                    return false;
+                }
+            }
             _ => return false,
-        };
-        let ways = self.queues().into_iter().find(|queue| queue.name == refused).map_or(0, |queue| queue.ways().len());
-        let way = self.ways.entry(refused).or_default();
-        *way += 1;
-        if *way >= ways {
-            return false;
         }
         // What was asked after it is not answered.
         self.asked[index(number)].clear();
@@ -188,6 +193,11 @@ impl Session {
         self.ask_for_channel(number);
         self.declare();
         true
+    }
+
+    /// Whether the broker had no log when this session began; true once.
+    pub fn take_absent_log(&mut self) -> bool {
+        std::mem::take(&mut self.log_was_absent)
     }
 
     pub(super) fn ask_for_channel(&mut self, number: u16) {
@@ -224,9 +234,9 @@ impl Session {
         self.ask(PUBLISH, Request::DeleteInbox, AMQPClass::Queue(queue::AMQPMethod::Delete(delete)));
     }
 
-    fn look_at_inbox(&mut self) {
-        let look = queue::Declare { queue: self.inbox.as_str().into(), passive: true, ..queue::Declare::default() };
-        self.ask(CONSUME, Request::Look, AMQPClass::Queue(queue::AMQPMethod::Declare(look)));
+    fn look_at(&mut self, request: Request, queue: &str) {
+        let look = queue::Declare { queue: queue.into(), passive: true, ..queue::Declare::default() };
+        self.ask(CONSUME, request, AMQPClass::Queue(queue::AMQPMethod::Declare(look)));
     }
 
     pub(super) fn ask_to_consume(
@@ -282,7 +292,7 @@ impl Session {
                 self.begin_to_consume(give_up_ms);
             }
             Phase::TakingOver { give_up_ms, until_ms, look_ms } if self.now_ms >= look_ms => {
-                self.look_at_inbox();
+                self.look_at(Request::Look, &self.inbox.clone());
                 self.phase = Phase::TakingOver { give_up_ms, until_ms, look_ms: self.now_ms + LOOK_AGAIN_MS };
             }
             Phase::Consuming { .. } => {

@@ -21,6 +21,8 @@ pub(super) enum Request {
     Bind(String),
     Confirms,
     Prefetch,
+    /// Whether the log exists.
+    FindLog,
     /// How many consume the inbox still.
     Look,
     /// For the consumer of this tag.
@@ -40,6 +42,7 @@ impl Request {
             Self::Bind(queue) => format!("binding {queue} to {}", names.everyone),
             Self::Confirms => "asking for confirms".to_owned(),
             Self::Prefetch => "setting a prefetch".to_owned(),
+            Self::FindLog => format!("looking for the queue {}", names.log),
             Self::Look => format!("taking over {inbox}"),
             Self::Consume(tag) | Self::Cancel(tag) => format!("consuming {}", queue_of(tag, names, inbox)),
             Self::DeleteInbox => format!("deleting {inbox}"),
@@ -55,7 +58,7 @@ impl Request {
             | (Self::Bind(_), AMQPClass::Queue(queue::AMQPMethod::BindOk(_)))
             | (Self::Confirms, AMQPClass::Confirm(confirm::AMQPMethod::SelectOk(_)))
             | (Self::Prefetch, AMQPClass::Basic(basic::AMQPMethod::QosOk(_)))
-            | (Self::Look, AMQPClass::Queue(queue::AMQPMethod::DeclareOk(_)))
+            | (Self::Look | Self::FindLog, AMQPClass::Queue(queue::AMQPMethod::DeclareOk(_)))
             | (Self::DeleteInbox, AMQPClass::Queue(queue::AMQPMethod::DeleteOk(_)))
             | (Self::CloseChannel, AMQPClass::Channel(channel::AMQPMethod::CloseOk(_))) => true,
             (Self::Declare(queue), AMQPClass::Queue(queue::AMQPMethod::DeclareOk(ok))) => ok.queue.as_str() == queue,

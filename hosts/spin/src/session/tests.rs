@@ -329,7 +329,10 @@ fn a_queue_that_exists_as_another_type_keeps_it() {
             AMQPFrame::Method(CONSUME, AMQPClass::Queue(queue::AMQPMethod::Declare(declare))) => Some(declare),
             _ => None,
         });
-        declared.map(|it| (it.queue.to_string(), it.arguments.contains_key("x-queue-type"))).collect()
+        declared
+            .filter(|it| !it.passive)
+            .map(|it| (it.queue.to_string(), it.arguments.contains_key("x-queue-type")))
+            .collect()
     };
     let named = |inbox: bool| {
         [("anyone", true), ("combiner", true), ("log", true), ("node.a", inbox)]
@@ -338,8 +341,19 @@ fn a_queue_that_exists_as_another_type_keeps_it() {
     assert_eq!(types(&mut session), named(true));
     session.take_in(&channel_close(CONSUME, 406, said), 0);
     assert_eq!(types(&mut session), named(false));
-    session.take_in(&[all_declared(3, 0, 2), both_consuming()].concat(), 0);
+    session.take_in(&[channel_open_ok(CONSUME), all_declared(3, 0, 2), both_consuming()].concat(), 0);
     assert_eq!(events(&mut session), [SessionEvent::Ready { backlog: 3, servers: 2 }]);
+}
+
+#[test]
+fn a_log_that_is_absent_is_made_and_told_once() {
+    assert!(!ready().take_absent_log());
+    let mut session = Session::new(opening(), 0);
+    session.take_in(&[start(), tune(0, 0), open_ok(), channels_open()].concat(), 0);
+    session.take_in(&channel_close(CONSUME, 404, "NOT_FOUND - no queue 'dayfly.c.log' in vhost 'v'"), 0);
+    session.take_in(&[channel_open_ok(CONSUME), all_declared(3, 0, 2), both_consuming()].concat(), 0);
+    assert_eq!(events(&mut session), [SessionEvent::Ready { backlog: 3, servers: 2 }]);
+    assert!(session.take_absent_log() && !session.take_absent_log());
 }
 
 #[test]

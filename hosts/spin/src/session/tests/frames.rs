@@ -47,14 +47,18 @@ pub fn declare_ok(queue: &str, message_count: u32, consumer_count: u32) -> Vec<u
 }
 
 pub fn declared(backlog: u32, consumers: u32, servers: u32) -> Vec<u8> {
-    [channel_open_ok(PUBLISH), select_ok(PUBLISH), all_declared(backlog, consumers, servers)].concat()
+    let found_log = declare_ok("dayfly.c.log", 0, 0);
+    [channels_open(), found_log, all_declared(backlog, consumers, servers)].concat()
 }
 
-/// What comes over the channel over which everything is declared.
+pub fn channels_open() -> Vec<u8> {
+    [channel_open_ok(PUBLISH), select_ok(PUBLISH), channel_open_ok(CONSUME)].concat()
+}
+
+/// The answers to the declarations.
 pub fn all_declared(backlog: u32, consumers: u32, servers: u32) -> Vec<u8> {
     let bind_ok = || method(CONSUME, AMQPClass::Queue(queue::AMQPMethod::BindOk(queue::BindOk {})));
     [
-        channel_open_ok(CONSUME),
         method(CONSUME, AMQPClass::Exchange(exchange::AMQPMethod::DeclareOk(exchange::DeclareOk {}))),
         declare_ok("dayfly.c.anyone", 9, servers),
         declare_ok("dayfly.c.combiner", 9, 9),
