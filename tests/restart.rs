@@ -66,8 +66,9 @@ const UNTOUCHED: &str = "/v1/data/gcounter/untouched";
 
 /// Kills the nodes once they have nothing left to do for the log, and starts one that has only the log.
 fn outlive<const N: usize>(cluster: &str, nodes: [Node; N]) -> Result<Node> {
-    await_that("a snapshot is written", || Ok(nodes[0].status()?.log.snapshot > 0))?;
-    settle(&nodes.each_ref(), PATIENCE)?;
+    for node in &nodes {
+        await_that("the log is filled", || node.status().map(|it| it.log.snapshot > 0 && !it.log.checking))?;
+    }
     nodes.into_iter().try_for_each(Node::kill)?;
     let late = Node::start(cluster, "late", &["--log"])?;
     late.await_ready()?;

@@ -391,7 +391,7 @@ fn a_log_that_is_turned_on_later_gets_what_the_store_has() -> Result<()> {
     application.kill()?;
     let application = start(&cluster, &state, &[("log_mib", "16")])?;
     application.begin_linger(60)?;
-    await_that("a snapshot is written", || Ok(application.status()?.log.written > 0))?;
+    await_that("the log is filled", || application.status().map(|it| it.log.written > 0 && !it.log.checking))?;
     application.kill()?;
     let node = Node::start(&cluster, "late", &["--log-mib", "16", "--store-mib", "2"])?;
     node.await_ready()?;

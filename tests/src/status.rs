@@ -45,6 +45,11 @@ pub struct Combining {
 /// What a replica knows of the log.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Log {
+    /// When the latest snapshot began that it has heard of; 0: none.
+    pub snapshot: u64,
+    /// Whether the log may lack what it has. Earlier versions do not tell.
+    #[serde(default)]
+    pub checking: bool,
     /// Snapshots that it wrote.
     pub written: u64,
 }

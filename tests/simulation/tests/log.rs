@@ -208,7 +208,7 @@ fn a_combiner_killed_in_the_midst_of_a_snapshot_has_a_successor_that_writes_it()
 /// The broker loses all that it has, while every replica is frozen.
 fn lose_disk(cluster: &mut Cluster<'_>) {
     cluster.run_for(1_000).expect("a run");
-    cluster.broker = dayfly_broker::Broker::new(cluster.broker.bounds);
+    cluster.broker = dayfly_broker::Broker::new(cluster.broker.bounds.clone());
 }
 
 /// Wakes a replica whose host finds its inbox gone.
@@ -233,7 +233,7 @@ fn a_lost_log_is_filled_though_the_combiner_is_a_newcomer_that_lacks_the_databas
     cluster.suspend(old).expect("a freeze");
     lose_disk(&mut cluster);
     let newcomer = join(&mut cluster, "newcomer", false);
-    agree(&mut cluster);
+    cluster.run_for(5_000).expect("a run");
     add(&mut cluster, newcomer, 200..201);
     // The newcomer cannot ask for what it lacks.
     cluster.gate =
@@ -241,8 +241,10 @@ fn a_lost_log_is_filled_though_the_combiner_is_a_newcomer_that_lacks_the_databas
     wake_in_doubt(&mut cluster, old);
     cluster.run_for(5_000).expect("a run");
     assert!(cluster.log_mark.snapshot > 0 && count(&mut cluster, newcomer) == 1, "it has written a snapshot too early");
+    assert_eq!(status(&mut cluster, old, "log")["checking"], true);
     cluster.gate = None;
     cluster.run_for(60_000).expect("a run");
+    assert_eq!(status(&mut cluster, old, "log")["checking"], false);
     assert_eq!(count_in_log(&mut cluster), 201);
 }
 

@@ -87,6 +87,7 @@ pub struct LogView {
     pub snapshot: u64,
     pub written: u64,
     pub replaying: bool,
+    pub checking: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]

@@ -399,6 +399,7 @@ impl Replica {
                 snapshot: self.log.mark().snapshot,
                 written: self.log.written,
                 replaying: self.repair.wants_replay(),
+                checking: !self.log_check.is_done(),
             },
             folding: self.folding_status(turn.now),
             views: self.views.status(),
