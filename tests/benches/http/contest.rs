@@ -1,6 +1,6 @@
 //! Who is measured, and in which order.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use dayfly_tests::node::{Node, fresh_cluster};
 use dayfly_tests::process::Process;
 use serde::Serialize;
@@ -16,6 +16,12 @@ pub const CLIENTS: [u32; 3] = [1, 16, 128];
 pub const USUAL: &str = "`node`, increments";
 /// The row of increments that wait for no broker.
 pub const LOCAL: &str = "`node --confirm local`, increments";
+
+/// The rows of the two ways to send that the usual one is to beat: after a fixed time, and a frame for each write.
+pub const GATHERING: &str = "`node --burst-ms 5`, increments";
+pub const APART: &str = "`node --burst-ms 0`, increments";
+/// The row of the peer.
+pub const REDIS: &str = "webdis and Redis with an append-only file, increments";
 
 /// A line of the table: the medians for each number of clients.
 #[derive(Serialize)]
@@ -44,11 +50,11 @@ pub fn run(broker: &str, extent: Extent) -> Result<(Vec<Row>, [f64; 2])> {
     let key = |url: &str| format!("{url}/v1/data/gcounter/visits");
     let contestants = [
         (USUAL, key(usual.url()), &increments),
-        ("`node --burst-ms 5`, increments", key(gathering.url()), &increments),
-        ("`node --burst-ms 0`, increments", key(apart.url()), &increments),
+        (GATHERING, key(gathering.url()), &increments),
+        (APART, key(apart.url()), &increments),
         (LOCAL, key(local.url()), &increments),
         ("`up`, increments", key(up.url()), &increments),
-        ("webdis and Redis with an append-only file, increments", format!("{}/INCR/visits", redis.url), &gets),
+        (REDIS, format!("{}/INCR/visits", redis.url), &gets),
         ("`node`, reads", key(usual.url()), &gets),
         ("webdis and Redis, reads", format!("{}/GET/visits", redis.url), &gets),
     ];
@@ -78,6 +84,11 @@ pub fn run(broker: &str, extent: Extent) -> Result<(Vec<Row>, [f64; 2])> {
     up.end()?;
     bare.into_iter().try_for_each(Bare::close)?;
     Ok((rows, publish_ms.map(|seen| median(seen.into_iter()))))
+}
+
+/// The row of this name.
+pub fn row<'a>(rows: &'a [Row], name: &str) -> Result<&'a Row> {
+    rows.iter().find(|row| row.name == name).with_context(|| format!("{name} was not measured"))
 }
 
 /// The middle one; of none, nothing.

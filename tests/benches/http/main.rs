@@ -6,6 +6,7 @@
 
 mod bare;
 mod contest;
+mod goals;
 mod listing;
 mod reconciling;
 mod redis;
@@ -21,6 +22,7 @@ use dayfly_tests::node::BROKER_VARIABLE;
 use serde::Serialize;
 
 use crate::contest::{CLIENTS, Row};
+use crate::goals::Goal;
 use crate::listing::{Listing, Memory};
 use crate::reconciling::Reconciling;
 
@@ -35,7 +37,7 @@ pub struct Extent {
     keys: [usize; 2],
 }
 
-const FULL: Extent = Extent { rounds: 7, seconds: 2, keys: [100_000, 1_000_000] };
+const FULL: Extent = Extent { rounds: 15, seconds: 1, keys: [100_000, 1_000_000] };
 const QUICK: Extent = Extent { rounds: 1, seconds: 1, keys: [10_000, 100_000] };
 
 /// All that was measured.
@@ -45,6 +47,7 @@ struct Outcome {
     clients: [u32; CLIENTS.len()],
     requests_a_second: Vec<Row>,
     lone_write: LoneWrite,
+    goals: Vec<Goal>,
     listing: [Listing; 2],
     memory_mib: Memory,
     bytes_a_difference: Reconciling,
@@ -68,16 +71,14 @@ fn main() -> Result<()> {
     })?;
     let extent = if arguments.quick { QUICK } else { FULL };
     let (requests_a_second, [bare_publish_ms, delivered_publish_ms]) = contest::run(&broker, extent)?;
-    let latency = |name: &str| {
-        let row = requests_a_second.iter().find(|row| row.name == name);
-        row.map(|row| row.latency_ms[0]).with_context(|| format!("{name} was not measured"))
-    };
+    let latency = |name| contest::row(&requests_a_second, name).map(|row| row.latency_ms[0]);
     let lone_write = LoneWrite {
         confirmed_ms: latency(contest::USUAL)?,
         local_ms: latency(contest::LOCAL)?,
         bare_publish_ms,
         delivered_publish_ms,
     };
+    let goals = goals::of(&requests_a_second, lone_write.confirmed_ms / (bare_publish_ms + lone_write.local_ms))?;
     let (listing, memory_mib) = listing::measure(extent.keys)?;
     let bytes_a_difference = reconciling::count()?;
     let cores = std::thread::available_parallelism()?.get();
@@ -87,6 +88,7 @@ fn main() -> Result<()> {
         clients,
         requests_a_second,
         lone_write,
+        goals,
         listing,
         memory_mib,
         bytes_a_difference,
@@ -106,6 +108,7 @@ fn print(outcome: &Outcome) {
         clients,
         requests_a_second,
         lone_write,
+        goals,
         listing,
         memory_mib,
         bytes_a_difference,
@@ -117,6 +120,8 @@ fn print(outcome: &Outcome) {
     for row in requests_a_second {
         println!("| {} | {} |", row.name, row.requests_a_second.map(|each| format!("{each:.0}")).join(" | "));
     }
+    println!("\n| | ratio | goal | met |\n|---|---|---|---|");
+    goals.iter().for_each(|goal| println!("{goal}"));
     let LoneWrite { confirmed_ms, local_ms, bare_publish_ms, delivered_publish_ms } = lone_write;
     let Memory { empty, full, emptied } = memory_mib;
     let Reconciling { missed, removed, both } = bytes_a_difference;
