@@ -94,6 +94,9 @@ fn a_replica_frozen_for_longer_than_the_heartbeat_goes_on_where_it_was() {
         write(&nodes[2], "/v1/data/gcounter/k", r#"{"increment":1}"#)?;
         settle(&all(&nodes), PATIENCE)?;
         ensure!(read(&nodes[0], "/v1/data/gcounter/k")? == 52);
+        let metrics = String::from_utf8(nodes[2].client()?.get("/metrics")?.body)?;
+        let has_reconnected = |line: &str| line.starts_with("dayfly_reconnections_total") && !line.ends_with(" 0");
+        ensure!(metrics.lines().any(has_reconnected), "the broker has kept the connection: {metrics}");
         nodes.into_iter().try_for_each(Node::leave)
     });
 }
