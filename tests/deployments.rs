@@ -4,7 +4,7 @@ use std::env;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Output};
-use std::sync::{Arc, Barrier};
+use std::sync::Arc;
 use std::thread;
 
 use anyhow::{Context, Result, ensure};
@@ -12,9 +12,8 @@ use axum::Router;
 use dayfly_conformance::http::{Answer, Request};
 use dayfly_tests::application::{self, Application, StateFolder};
 use dayfly_tests::client::Client;
-use dayfly_tests::function::Function;
 use dayfly_tests::gateway::{self, Gateway};
-use dayfly_tests::node::{Node, broker_url, fresh_cluster};
+use dayfly_tests::node::{Node, fresh_cluster};
 use dayfly_tests::patience::await_that;
 use dayfly_tests::platform::{Front, Platform, Settings};
 use dayfly_tests::process::program_file;
@@ -212,50 +211,4 @@ fn nobody_there_is_no_failure_of_a_scenario() -> Result<()> {
         );
     }
     Ok(())
-}
-
-#[test]
-fn a_write_that_reaches_every_host_at_once_counts_once() -> Result<()> {
-    const ROUNDS: usize = 30;
-    let (cluster, state) = (fresh_cluster("once"), StateFolder::new()?);
-    let node = Node::start(&cluster, "node", &[])?;
-    node.await_ready()?;
-    let up = Program::up(&["--replicas", "1", "--cluster", &cluster, "--broker", &broker_url()?])?;
-    let application = Application::start(application::Platform::Ours, &cluster, &state, &[])?;
-    let function = Function::start(&cluster, &[])?;
-    let hosts = [Some(node.url()), Some(up.url()), Some(application.url()), None];
-    let ask = |host: Option<&str>, path: &str, key: &str, body: Value| {
-        let (name, prefer) = ("idempotency-key", ("prefer", "return=representation"));
-        let headers = [(name, key), prefer].map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let body = body.to_string().into_bytes();
-        match host {
-            Some(url) => {
-                Client::new(url)?.send("POST", path, &headers.map(|(name, value)| (name, value.into())), &body)
-            }
-            None => function.ask(&Request {
-                method: "POST".into(),
-                path: path.into(),
-                headers: headers.into(),
-                body,
-                ..Request::default()
-            }),
-        }?
-        .json()
-    };
-    let (together, mut written) = (Barrier::new(hosts.len()), 0);
-    for round in 0..ROUNDS {
-        let increment = |host| {
-            together.wait();
-            ask(host, "/v1/batch", &round.to_string(), json!([{"type": "gcounter", "key": "k", "increment": 1}]))
-        };
-        let answers = thread::scope(|scope| hosts.map(|host| scope.spawn(move || increment(host))).map(|it| it.join()));
-        for answer in answers {
-            written += usize::from(answer.expect("no client panics")?["changed"][0] == true);
-        }
-    }
-    ensure!(written > ROUNDS, "no two hosts wrote concurrently");
-    let read = |host| ask(host, "/v1/read", "unused", json!([{"type": "gcounter", "key": "k"}]));
-    await_that("every host has counted each request once", || {
-        hosts.into_iter().try_fold(true, |all, host| Ok(read(host)?["values"][0]["value"] == ROUNDS && all))
-    })
 }

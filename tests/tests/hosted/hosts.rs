@@ -7,10 +7,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use dayfly_signature::{KeyPair, Request, sign};
 use dayfly_tests::application::{self, Application, StateFolder};
-use dayfly_tests::node::{Node, fresh_cluster};
+use dayfly_tests::node::{Node, broker_url, fresh_cluster};
 use dayfly_tests::patience::await_that;
 use dayfly_tests::platform::{Front, Platform, Settings};
 use dayfly_tests::process::{Process, program_file};
+use dayfly_tests::program::Program;
 use serde_json::{Value, json};
 
 use crate::hook::{Hook, Seen};
@@ -291,11 +292,11 @@ fn an_instance_on_spin_stays_awake_for_a_call_and_says_which_spin_forbids() -> R
 fn a_write_that_reaches_two_replicas_of_a_local_cluster_at_once_counts_once() -> Result<()> {
     let cluster = Process::listening(&[&UP[..], &["--burst-ms", "50"]].concat())?;
     let [one, other] = ["local-1", "local-2"].map(|name| format!("{}/replicas/{name}", cluster.url()));
-    repeats::count_once([&one, &other], "paid")
+    repeats::count_once(&[&one, &other], "paid")
 }
 
 #[test]
-fn a_write_that_reaches_two_of_a_node_a_function_and_spin_at_once_counts_once() -> Result<()> {
+fn a_write_that_reaches_several_hosts_at_once_counts_once() -> Result<()> {
     let (cluster, state) = (fresh_cluster("repeats"), StateFolder::new()?);
     let node = Node::start(&cluster, "a", &[])?;
     node.await_ready()?;
@@ -305,7 +306,9 @@ fn a_write_that_reaches_two_of_a_node_a_function_and_spin_at_once_counts_once() 
     let spin = Application::start(application::Platform::Ours, &cluster, &state, &[])?;
     spin.begin_linger(300)?;
     spin.await_filled()?;
-    repeats::count_once([node.url(), &function.url()], "node-function")?;
-    repeats::count_once([&function.url(), spin.url()], "function-spin")?;
-    repeats::count_once([spin.url(), node.url()], "spin-node")
+    repeats::count_once(&[node.url(), &function.url()], "node-function")?;
+    repeats::count_once(&[&function.url(), spin.url()], "function-spin")?;
+    repeats::count_once(&[spin.url(), node.url()], "spin-node")?;
+    let up = Program::up(&["--replicas", "1", "--cluster", &cluster, "--broker", &broker_url()?])?;
+    repeats::count_once(&[node.url(), up.url(), &function.url(), spin.url()], "all")
 }

@@ -1,4 +1,4 @@
-//! One request that reaches two replicas at the same time, as when a platform retries a function that is still running.
+//! One request that reaches several replicas at the same time, as when a platform retries a function that is still running.
 
 use std::sync::Barrier;
 use std::thread;
@@ -10,21 +10,21 @@ use serde_json::{Value, json};
 
 use crate::{ask, json_of};
 
-/// How often both replicas must have written, since neither had heard of the other's write.
+/// How often two replicas must have written, since neither had heard of the other's write.
 const RACES: u32 = 3;
 
-/// Increments the counter of this name by requests that go to both replicas, and expects each to count once.
-pub fn count_once(urls: [&str; 2], counter: &str) -> Result<()> {
+/// Increments the counter of this name by requests that go to all these replicas, and expects each to count once.
+pub fn count_once(urls: &[&str], counter: &str) -> Result<()> {
     let (mut requests, mut races, mut last) = (0, 0, Vec::new());
-    await_that("both replicas write", || {
+    await_that("two replicas write", || {
         requests += 1;
         last = increment_at_once(urls, counter, &format!("{counter}-{requests}"))?;
-        races += u32::from(last.iter().all(|answer| json_of(answer)["changed"] == json!([true])));
+        races += u32::from(last.iter().filter(|answer| json_of(answer)["changed"] == json!([true])).count() >= 2);
         Ok(races == RACES)
     })?;
-    // A replica that has the other's writes reads too much until all repetitions are undone.
-    for (url, others) in urls.into_iter().zip(last.iter().rev()) {
-        let token = others.header("dayfly-context").context("a write has a token")?;
+    // A replica that has the others' writes reads too much until all repetitions are undone.
+    for (url, write) in urls.iter().flat_map(|url| last.iter().map(move |write| (url, write))) {
+        let token = write.header("dayfly-context").context("a write has a token")?;
         let (path, mut read) = (format!("/v1/data/gcounter/{counter}"), Value::Null);
         let is_exact = await_that("each request counts once", || {
             read = json_of(&ask(url, "GET", &path, &[("dayfly-after", token)], &Value::Null)?);
@@ -35,9 +35,9 @@ pub fn count_once(urls: [&str; 2], counter: &str) -> Result<()> {
     Ok(())
 }
 
-fn increment_at_once(urls: [&str; 2], counter: &str, key: &str) -> Result<Vec<Answer>> {
+fn increment_at_once(urls: &[&str], counter: &str, key: &str) -> Result<Vec<Answer>> {
     let (start, batch) = (Barrier::new(urls.len()), json!([{"type": "gcounter", "key": counter, "increment": 1}]));
-    let increment = |url| {
+    let increment = |url: &str| {
         start.wait();
         let headers = [("idempotency-key", key), ("prefer", "return=representation")];
         let answer = ask(url, "POST", "/v1/batch", &headers, &batch)?;
@@ -45,7 +45,7 @@ fn increment_at_once(urls: [&str; 2], counter: &str, key: &str) -> Result<Vec<An
         Ok(answer)
     };
     thread::scope(|threads| {
-        let increments = urls.map(|url| threads.spawn(move || increment(url)));
+        let increments: Vec<_> = urls.iter().map(|url| threads.spawn(move || increment(url))).collect();
         increments.into_iter().map(|increment| increment.join().expect("asking does not panic")).collect()
     })
 }
