@@ -238,7 +238,9 @@ impl Cluster<'_> {
     fn list_keys(&mut self, id: NodeId) -> Result<()> {
         let response = self.ask(id, &Request { query: "limit=1000".into(), ..get_request("/v1/keys") })?;
         let Some(witness) = &self.witness else { return Ok(()) };
-        let cells = witness.view(id.0).cells();
+        let view = witness.view(id.0);
+        // A counter of which only a baseline is left is no key.
+        let cells = view.cells().filter(|cell| view.read(&cell.name, cell.key_type).is_some());
         let mut keys: Vec<(String, &str)> = cells.map(|cell| (cell.name.to_string(), cell.key_type.name())).collect();
         keys.sort_by_key(|(name, data_type)| (name.clone(), DataType::from_name(data_type)));
         keys.dedup();
