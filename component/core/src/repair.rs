@@ -9,6 +9,7 @@
 //! the exact difference, when it is too large for the sketch; one session for each part of the state.
 
 pub mod holdback;
+mod pace;
 pub mod recent_roots;
 pub mod requests;
 pub mod responses;
@@ -27,6 +28,7 @@ use crate::repair::suspicion::Suspicion;
 use crate::store::{Range, Ranges, Store};
 use crate::time::{Timestamp, Turn};
 
+use pace::Pace;
 use search::Search;
 pub use search::{LOADING_MS, LOADING_TOLD_MS};
 use session::{Kind, Session, Wording};
@@ -65,6 +67,7 @@ pub struct Repair {
     /// Ranges that wait for a session, each with the peer to ask; `None`: any.
     backlog: VecDeque<(Kind, Range, Option<String>)>,
     held: Holdback,
+    pace: Pace,
     suspicion: Suspicion,
     /// Peers that did not answer.
     silent: Vec<String>,
@@ -173,7 +176,9 @@ impl Repair {
         self.joined_at.get_or_insert(turn.now);
         if self.complete || self.wants_replay || !self.is_idle() {
             // The responses to earlier requests may wait in the inbox.
-            self.sessions.iter_mut().for_each(|session| session.renew_at = turn.now.plus_ms(DRAIN_MS));
+            self.pace.pause();
+            let drained_at = self.pace.timeout(DRAIN_MS, turn.now);
+            self.sessions.iter_mut().for_each(|session| session.renew_at = drained_at);
             return;
         }
         self.search.begin(turn.now);
@@ -185,7 +190,7 @@ impl Repair {
 
     /// Postpones all timeouts after a pause of the process: responses may wait in the inbox.
     pub fn stood_still(&mut self, now: Timestamp) {
-        let drained_at = now.plus_ms(DRAIN_MS);
+        let drained_at = self.pace.timeout(DRAIN_MS, now);
         self.sessions.iter_mut().for_each(|session| session.renew_at = session.renew_at.max(drained_at));
         self.search.stood_still(now);
     }
@@ -278,6 +283,9 @@ impl Repair {
     }
 
     fn open(&mut self, kind: Kind, pending: Ranges, peer: Option<String>, turn: &mut Turn<'_>) {
+        if self.is_idle() {
+            self.pace = Pace::default();
+        }
         self.sessions.push(Session {
             id: (turn.chance)(),
             kind,

@@ -133,7 +133,7 @@ impl Repair {
                 }
                 _ => session.patience_ms,
             };
-            session.renew_at = now.plus_ms(patience_ms);
+            session.renew_at = self.pace.timeout(patience_ms, now);
             let want = session.want(store);
             let ask = Ask {
                 session: session.question_id(),

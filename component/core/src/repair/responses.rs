@@ -76,6 +76,12 @@ impl Repair {
         self.received_bytes += reply.bytes as u64;
         self.expected_entries = self.expected_entries.max(answer.entries);
         self.search.answered(reply.complete, turn.now);
+        self.pace.note(turn.now);
+        // Other responses may be queued behind this one on a slow connection, and repeated requests would lengthen the queue.
+        let patient_until = self.pace.timeout(PATIENCE_MS, turn.now);
+        for waiting in self.sessions.iter_mut().filter(|session| session.renew_at > turn.now) {
+            waiting.renew_at = waiting.renew_at.max(patient_until);
+        }
         let Some(at) = self.sessions.iter().position(|session| session.is_answered_by(answer)) else {
             // A late piece, joined all the same.
             return None;
@@ -96,11 +102,6 @@ impl Repair {
             self.end_bootstrap(reply.from, turn);
             return Some((reply.from.to_owned(), reply.root));
         }
-        // Other responses may be queued behind this one on a slow connection, and repeated requests would lengthen the queue.
-        let patient_until = turn.now.plus_ms(PATIENCE_MS);
-        for waiting in self.sessions.iter_mut().filter(|session| session.renew_at > turn.now) {
-            waiting.renew_at = waiting.renew_at.max(patient_until);
-        }
         let session = &mut self.sessions[at];
         if session.wording == Wording::Unheard && self.earlier.len() < EARLIER_MAX {
             self.earlier.insert(reply.from.to_owned());
@@ -112,13 +113,16 @@ impl Repair {
         self.is_partial = true;
         session.tries = 0;
         session.patience_ms = PATIENCE_MS;
-        session.renew_at = turn.now.plus_ms(PATIENCE_MS);
+        session.renew_at = patient_until;
         // The same peer sends the other pieces.
         session.peer = Some(reply.from.to_owned());
+        // The second response to a repeated request must not prompt the next request too, or all further ones would be doubled.
+        let is_new =
+            session.pending.iter().any(|range| range.low < answer.covers.high && answer.covers.low < range.high);
         if !answer.undecoded {
             session.pending.remove(answer.covers);
         }
-        if answer.last && !session.pending.is_empty() {
+        if answer.last && is_new && !session.pending.is_empty() {
             session.renew_at = turn.now;
         }
         if session.pending.is_empty() {

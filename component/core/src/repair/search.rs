@@ -27,6 +27,8 @@ pub(super) struct Search {
     /// How many waits ended since a complete replica last answered.
     waits: u32,
     answered_at: Option<Timestamp>,
+    /// Whether a complete replica has answered at all. Its lease may seem over only because the renewal waits behind its responses.
+    was_served: bool,
     /// The first request sent since the broker last confirmed one, and its time.
     unconfirmed: Option<(FrameId, Timestamp)>,
     /// The replicas that are loading stored state, each with the time until which that is assumed.
@@ -80,6 +82,7 @@ impl Search {
     pub fn answered(&mut self, complete: bool, now: Timestamp) {
         self.answered_at = Some(now);
         if complete {
+            self.was_served = true;
             self.waits = 0;
         }
     }
@@ -106,7 +109,7 @@ impl Search {
         }
         let is_answered = self.answered_at.is_some_and(|at| now.since_ms(at) < self.wait_ms);
         self.waits += 1;
-        if is_answered || (self.waits < WAITS_MAX && is_known) {
+        if is_answered || (self.waits < WAITS_MAX && (is_known || self.was_served)) {
             self.begin(now);
             return false;
         }
@@ -167,6 +170,14 @@ mod tests {
         // The broker blocks publishers from now on: whoever has the question cannot answer it.
         search.asked(FrameId(2), Timestamp(333));
         assert!(!search.is_in_vain(false, Timestamp(WAIT_MS)));
+    }
+
+    #[test]
+    fn a_replica_that_has_served_a_part_is_waited_for_though_its_lease_seems_over() {
+        let mut search = begun();
+        search.answered(true, Timestamp(0));
+        let in_vain = (1..).find(|wait| search.is_in_vain(false, Timestamp(wait * WAIT_MS)));
+        assert_eq!(in_vain, Some(WAITS_MAX.into()));
     }
 
     #[test]

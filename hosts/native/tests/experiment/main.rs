@@ -4,6 +4,7 @@ mod advertisements;
 mod counts;
 mod month;
 mod page;
+mod slow;
 mod tables;
 
 use std::fs;
