@@ -5,7 +5,6 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Output};
 use std::sync::Arc;
-use std::thread;
 
 use anyhow::{Context, Result, ensure};
 use axum::Router;
