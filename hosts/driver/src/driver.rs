@@ -11,6 +11,7 @@ use dayfly_amqp::Source;
 use crate::answers::Answers;
 use crate::backoff::Backoff;
 use crate::frames::Frames;
+use crate::gathering::Gathering;
 use crate::host::{Effects, FrameId, Host, Now, Receipt, Timestamp, Verdict};
 use crate::messages::Messages;
 use crate::parked::Parked;
@@ -116,6 +117,7 @@ pub struct Driver<H: Host> {
 
     frames: Frames,
     answers: Answers<H::Answer>,
+    gathering: Gathering,
     saves: Saves,
     // What has come and was not given to the component.
     receipts: Vec<Receipt>,
@@ -160,6 +162,7 @@ impl<H: Host> Driver<H> {
             is_calling: false,
             frames: Frames::default(),
             answers: Answers::default(),
+            gathering: Gathering::default(),
             saves: Saves::new(policy.save_every, now.steady),
             receipts: Vec::new(),
             messages: Messages::default(),
@@ -335,6 +338,7 @@ impl<H: Host> Driver<H> {
     /// An answer is to wait for this frame.
     pub fn answer_after(&mut self, id: FrameId, answer: H::Answer, now: Now) {
         self.answers.add(id, now.steady + self.policy.confirm, answer);
+        self.gathering.note_write();
     }
 
     /// A request [awaits a lease](crate::awaits_lease): it comes again as a task whenever the component may have its answer. It is dropped

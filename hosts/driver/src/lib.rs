@@ -16,6 +16,7 @@ mod answers;
 mod backoff;
 mod driver;
 mod frames;
+mod gathering;
 mod host;
 mod messages;
 mod parked;

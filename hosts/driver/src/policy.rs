@@ -86,7 +86,7 @@ pub struct Policy {
     pub confirm: Duration,
     /// How long the end of an awake period waits for the outcomes of frames that carry no writes.
     pub settle: Duration,
-    /// Send a write that somebody waits for as soon as nobody waits for an earlier one ([`crate::Task::SendBurst`]).
+    /// Send a write that somebody waits for without waiting for `config.burst-ms`, unless others are about to join it ([`crate::Task::SendBurst`]).
     pub prompt: bool,
     /// How often what has changed is stored while it is awake; zero: only before a freeze and an end.
     pub save_every: Duration,

@@ -167,7 +167,7 @@ fn confirm(values: &Values) -> Confirm {
     Confirm::of_word(values.text(&CONFIRM)).expect("the table has the same words")
 }
 
-/// Whether a write waits for others only while an earlier one is under way. Whoever says for how long writes are gathered wants
+/// Whether a write waits only while others are written. Whoever says for how long writes are gathered wants
 /// few messages.
 fn is_prompt(values: &Values) -> bool {
     matches!(values.get(&BURST_MS), Some((_, Origin::Default)))

@@ -30,6 +30,7 @@ impl<H: Host> Driver<H> {
                     self.tick_at(now),
                     self.answers.next(),
                     self.parked.next().map(|at| at.max(now.steady)),
+                    self.gathering.expects_until(now.steady).filter(|_| self.policy.prompt && self.answers.len() > 0),
                     self.saves.next(),
                     self.period_end(now),
                 ])

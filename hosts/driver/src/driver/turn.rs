@@ -174,7 +174,7 @@ impl<H: Host> Driver<H> {
         if can_check && std::mem::take(&mut self.doubts_log) { Once(Task::DoubtLog) } else { Next }
     }
 
-    fn settle(&mut self, _: Now) -> Outcome<H> {
+    fn settle(&mut self, now: Now) -> Outcome<H> {
         if self.is_linked() {
             self.receipts.extend(self.frames.fail_stale());
         }
@@ -184,7 +184,11 @@ impl<H: Host> Driver<H> {
         let receipts = std::mem::take(&mut self.receipts);
         for receipt in &receipts {
             match receipt.verdict {
-                Verdict::Confirmed => self.actions.extend(self.answers.take(receipt.id).map(Action::Answer)),
+                Verdict::Confirmed => {
+                    let answers = self.answers.take(receipt.id);
+                    self.gathering.note_answered(answers.len(), &self.frames, now.steady);
+                    self.actions.extend(answers.map(Action::Answer));
+                }
                 Verdict::Failed | Verdict::Unroutable if self.policy.is_model => {}
                 Verdict::Failed | Verdict::Unroutable => {
                     self.actions.extend(self.answers.take(receipt.id).map(Action::Unconfirmed));
@@ -274,7 +278,7 @@ impl<H: Host> Driver<H> {
     }
 
     fn send_burst(&mut self, now: Now) -> Outcome<H> {
-        let is_due = self.policy.prompt && self.answers.want_burst(&self.frames, now.steady);
+        let is_due = self.policy.prompt && self.gathering.is_due(&self.answers, &self.frames, now.steady);
         if is_due && !self.is_parting() { Once(Task::SendBurst) } else { Next }
     }
 

@@ -154,8 +154,8 @@ settings! {
              when a replica is frozen in the midst of it";
         BURST_MS: "burst-ms" "MS", Kind::Number(0, 1_000), Default::Is("5"), REPLICAS;
             "Writes within so many milliseconds share a frame: 0 to 1,000. Longer saves messages and delays \
-             confirmations. If it is not given, a write that is to be confirmed waits only while an earlier one is \
-             under way, and 5 ms at most; with `--confirm local` up to 20 ms";
+             confirmations. If it is not given, a write that is to be confirmed waits only while others are \
+             written, and 5 ms at most; with `--confirm local` up to 20 ms";
         COMBINE_ABOVE: "combine-above" "N", Kind::Number(0, 1_000_000), Default::Is("32"), REPLICAS;
             "With more replicas awake than this, writes go to one of them, who joins them and tells everyone: 2N \
              messages a round instead of N². 0: always";
