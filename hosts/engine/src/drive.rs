@@ -366,7 +366,8 @@ impl Drive {
             // What was asked before comes before.
             self.carry_out().await?;
         }
-        let now = self.clock.now();
+        // Not read before it is needed: most commands are requests.
+        let clock = self.clock;
         match command {
             Command::Peek { request, answer } => {
                 self.driver.look(Asked { request, reply: Reply::Once(answer), taken: None })
@@ -374,12 +375,12 @@ impl Drive {
             // Whoever gave it hears from the dropped channel that it was not carried out.
             _ if self.driver.is_leaving() => {}
             Command::Suspend { patience, done } => {
-                self.driver.suspend(patience, now);
+                self.driver.suspend(patience, clock.now());
                 self.waiting.push(done);
             }
             command if self.driver.is_parting() => {
                 self.next_command = Some(command);
-                self.driver.hurry(now);
+                self.driver.hurry(clock.now());
             }
             Command::Invoke { request, answer, taken } => {
                 self.driver.ask(Asked { request, reply: Reply::Once(answer), taken: Some(taken) });
@@ -388,17 +389,17 @@ impl Drive {
                 self.driver.ask(Asked { request, reply: Reply::Changes(answers), taken: None });
             }
             Command::Wake { until_ms, done } => {
-                self.driver.wake(Some(until_ms), now);
+                self.driver.wake(Some(until_ms), clock.now());
                 self.waiting.push(done);
             }
             Command::Grant { grant, done } => {
-                self.driver.grant(grant, now);
+                self.driver.grant(grant, clock.now());
                 self.waiting.push(done);
             }
-            Command::Deliver { bodies, done } => self.driver.hand_in(bodies, Waiting::Bringer(done), now),
+            Command::Deliver { bodies, done } => self.driver.hand_in(bodies, Waiting::Bringer(done), clock.now()),
             Command::Leave { patience, done } => {
                 self.save_ahead()?;
-                self.driver.leave(patience, now);
+                self.driver.leave(patience, clock.now());
                 self.waiting.push(done);
             }
         }
@@ -583,12 +584,13 @@ impl Drive {
             self.forget_former_life();
         }
         let answer = if awaits_save { self.once_stored(answer) } else { answer };
+        let now = self.clock.now();
         match response.after.filter(|_| confirm != Confirm::Local) {
             None => drop(answer.send(response)),
-            Some(id) => self.driver.answer_after(id, Waiting::Client { answer, response }, self.clock.now()),
+            Some(id) => self.driver.answer_after(id, Waiting::Client { answer, response }, now),
         }
         // Not by `take`: after a start anew this write is one of the new state.
-        self.driver.take(effects.into(), self.clock.now());
+        self.driver.take(effects.into(), now);
         self.act();
         Ok(())
     }

@@ -48,6 +48,9 @@ use settings::ConfigArgs;
 use token::TokenArgs;
 use up::UpArgs;
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// The replica component, which the program carries within it.
 static COMPONENT: &[u8] = include_bytes!(env!("DAYFLY_COMPONENT_PATH"));
 

@@ -16,7 +16,7 @@ use tracing::level_filters::LevelFilter;
 
 use crate::client::Failure;
 use crate::serve::signals::Signals;
-use crate::serve::{Connections, Server, connection};
+use crate::serve::{Connections, Sender, Server, connection};
 use crate::settings::table::{CLUSTER, DATA, KEEP, NAME, QUEUE, REGION, ZONE};
 use crate::settings::{Given, Node, Values};
 use crate::up::replicas_in;
@@ -102,9 +102,10 @@ pub fn run(args: &NodeArgs) -> Result<()> {
         vault.try_writing()?;
         options.vault = Some(Arc::new(vault) as Arc<dyn Vault>);
     }
-    // A replica does one thing at a time, and threads that take turns on a processor cost more than they bring.
+    // A replica does one thing at a time, and threads that take turns on a processor cost more than they bring. On two
+    // processors one thread takes requests and runs the replica, and the other only sends answers.
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    let run = |behind| node(&values, args.json, runtime, options, behind);
+    let run = |behind| node(&values, args.json, runtime, options, behind, processors == 2);
     match processors {
         1 | 2 => replica::run_on_this_thread(run),
         _ => replica::run_on_threads(Some(1), Some(processors.div_ceil(2).min(HTTP_THREADS_MAX)), run),
@@ -117,6 +118,7 @@ async fn node(
     runtime: Runtime,
     options: ReplicaOptions,
     behind: tokio::runtime::Handle,
+    has_sender: bool,
 ) -> Result<()> {
     let mut end = Signals::new()?;
     let (listener, url) = replica::listen(values).await?;
@@ -145,7 +147,8 @@ async fn node(
     }));
     let connections = Connections::of(values);
     let server = Server::new(house, replica::strangers(values, &listener)?, gate);
-    let serving = tokio::spawn(connection::serve(listener, server, connections, over));
+    let sender = has_sender.then(Sender::start).transpose().context("no threads to be had")?;
+    let serving = tokio::spawn(connection::serve(listener, server, connections, sender, over));
     tokio::select! {
         () = end.first() => {}
         ended = replica.ended() => return Err(end_failure(name, ended)),

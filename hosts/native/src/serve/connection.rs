@@ -1,23 +1,24 @@
 //! The sockets: how many there are, how large their headers, how slow their peers may be.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll, ready};
+use std::task::Poll;
 use std::time::Duration;
 
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Sleep, sleep};
+use tokio::time::sleep;
 
-use super::{House, Refusal, Server, files};
+use super::socket::Socket;
+use super::{House, Refusal, Sender, Server, files};
 use crate::settings::Values;
 use crate::settings::table::{CONNECTIONS, WATCHES};
 
@@ -28,8 +29,6 @@ const HEAD_BYTES_MAX: usize = 32 * 1024;
 const HEADERS_MAX: usize = 64;
 /// How long a client may take to send a request's head; also how long a connection may stand idle.
 const HEAD_MAX: Duration = Duration::from_secs(15);
-/// How long a client may take nothing of an answer that is ready for it.
-const WRITE_MAX: Duration = Duration::from_secs(15);
 /// How long requests under way have to end once the cluster is to end.
 const GRACE: Duration = Duration::from_secs(3);
 /// After an error of accepting (too many open files, say), so long until the next attempt.
@@ -101,6 +100,7 @@ pub async fn serve<H: House>(
     listener: TcpListener,
     server: Server<H>,
     connections_max: Connections,
+    sender: Option<Sender>,
     mut over: watch::Receiver<bool>,
 ) {
     files::permit_all();
@@ -117,8 +117,8 @@ pub async fn serve<H: House>(
             Ok((stream, permit)) => {
                 let (room, waiting) = (Arc::clone(&room), Arc::clone(&waiting));
                 let seat = Seat { room, place: Mutex::new(Some(permit)), waiting, over: over.clone() };
-                let server = server.clone();
-                connections.spawn(async move { serve_one(stream, &server, Arc::new(seat)).await });
+                let (socket, server) = (Socket::new(stream, sender.clone()), server.clone());
+                connections.spawn(async move { serve_one(socket, &server, Arc::new(seat)).await });
             }
             Err(_) => sleep(ACCEPT_PAUSE).await,
         }
@@ -137,8 +137,8 @@ async fn accept(listener: &TcpListener, room: &Arc<Semaphore>) -> io::Result<(Tc
     Ok((stream, permit))
 }
 
-async fn serve_one<H: House>(stream: TcpStream, server: &Server<H>, seat: Arc<Seat>) {
-    let io = TokioIo::new(Patience { stream, stalled: None });
+async fn serve_one<H: House>(socket: Socket, server: &Server<H>, seat: Arc<Seat>) {
+    let io = TokioIo::new(socket);
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_MAX)
@@ -147,64 +147,19 @@ async fn serve_one<H: House>(stream: TcpStream, server: &Server<H>, seat: Arc<Se
         // Answers are small: to copy head and body together costs less than to have the system gather them.
         .writev(false)
         .serve_connection(io, service_fn(async |request| Ok::<_, Infallible>(server.answer(request, &seat).await)));
-    let mut connection = std::pin::pin!(connection);
+    let mut connection = pin!(connection);
+    // To poll the future takes two locks, several times a request. Polled once it wakes this task, and a look at the version is enough.
+    let (mut over, mut is_registered) = (pin!(seat.over()), false);
+    let over = poll_fn(|cx| {
+        match std::mem::replace(&mut is_registered, true) && matches!(seat.over.has_changed(), Ok(false)) {
+            true => Poll::Pending,
+            false => over.as_mut().poll(cx),
+        }
+    });
     // How a connection ended is its peer's affair: it has been answered, or is gone.
     tokio::select! {
         _ = connection.as_mut() => return,
-        () = seat.over() => connection.as_mut().graceful_shutdown(),
+        () = over => connection.as_mut().graceful_shutdown(),
     }
     let _ = connection.await;
-}
-
-/// A stream that gives up on a peer that takes nothing for [`WRITE_MAX`].
-struct Patience {
-    stream: TcpStream,
-    stalled: Option<Pin<Box<Sleep>>>,
-}
-
-impl Patience {
-    /// Passes on how a write went, and fails one that has been pending for too long.
-    fn watch<T>(&mut self, cx: &mut Context<'_>, poll: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if poll.is_ready() {
-            self.stalled = None;
-            return poll;
-        }
-        let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(WRITE_MAX)));
-        ready!(stalled.as_mut().poll(cx));
-        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
-    }
-}
-
-impl AsyncRead for Patience {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, buf)
-    }
-}
-
-impl AsyncWrite for Patience {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        let poll = Pin::new(&mut self.stream).poll_write(cx, buf);
-        self.watch(cx, poll)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let poll = Pin::new(&mut self.stream).poll_write_vectored(cx, bufs);
-        self.watch(cx, poll)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
 }

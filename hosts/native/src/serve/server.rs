@@ -1,7 +1,9 @@
 //! The HTTP server: which path goes to whom.
 
-use std::future::Future;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use dayfly_engine::{Gate, SystemWorld, Watched, World, contract};
@@ -210,14 +212,14 @@ fn log(parts: &Parts, id: &HeaderValue, response: &Response<Body>, began: Instan
     let text = |value: &HeaderValue| value.to_str().unwrap_or_default().to_owned();
     let path = || crate::client::text::excerpt(parts.uri.path(), LOGGED_PATH_CHARS);
     let replica = || response.headers().get("dayfly-replica").map(text).unwrap_or_default();
-    let ms = began.elapsed().as_millis() as u64;
+    let ms = || began.elapsed().as_millis() as u64;
     // Whoever probes asks all the time, and is answered.
     let probes = || !parts.uri.path().contains("/v1/");
     // The level of an event is fixed where it stands.
     if status >= 500 && !probes() {
-        info!(replica = replica(), request = text(id), method = %parts.method, path = path(), status, ms, "request");
+        info!(replica = replica(), request = text(id), method = %parts.method, path = path(), status, ms = ms(), "request");
     } else {
-        debug!(replica = replica(), request = text(id), method = %parts.method, path = path(), status, ms, "request");
+        debug!(replica = replica(), request = text(id), method = %parts.method, path = path(), status, ms = ms(), "request");
     }
 }
 
@@ -243,7 +245,13 @@ async fn read(body: Incoming) -> Result<Vec<u8>, Refusal> {
     if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
         return Err(Refusal::BodyTooLarge);
     }
-    match tokio::time::timeout(BODY_MAX, Limited::new(body, BODY_BYTES_MAX).collect()).await {
+    let mut collecting = pin!(Limited::new(body, BODY_BYTES_MAX).collect());
+    // Most bodies come with their head, and need no timer.
+    let collected = match poll_fn(|cx| Poll::Ready(collecting.as_mut().poll(cx))).await {
+        Poll::Ready(collected) => Ok(collected),
+        Poll::Pending => Box::pin(tokio::time::timeout(BODY_MAX, collecting)).await,
+    };
+    match collected {
         Ok(Ok(collected)) => Ok(collected.to_bytes().to_vec()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(Refusal::BodyTooLarge),
         Ok(Err(_)) => Err(Refusal::BodyBroken),

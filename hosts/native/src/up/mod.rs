@@ -128,7 +128,7 @@ async fn up(
     let (tell_over, over) = watch::channel(false);
     let server = Server::new(house::Platforms(Arc::clone(&platform)), replica::strangers(values, &listener)?, gate);
     let connections = Connections::of(values);
-    let serving = tokio::spawn(connection::serve(listener, server, connections, over));
+    let serving = tokio::spawn(connection::serve(listener, server, connections, None, over));
     let is_loading = || platform.founding_since().map(|_| format!("{}; {url} answers 503", platform.founding_reason()));
     let founded = tokio::select! {
         founded = platform.found() => Some(founded.map_err(replica::start_failure)),

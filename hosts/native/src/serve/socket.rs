@@ -1,0 +1,154 @@
+//! A client's socket. It gives up on a peer that does not read, and may leave small answers to a [`Sender`].
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::net::tcp::OwnedReadHalf;
+use tokio::time::{Sleep, sleep};
+
+use super::sender::{Outgoing, Sender};
+
+/// How long a client may take nothing of an answer that is ready for it.
+const WRITE_MAX: Duration = Duration::from_secs(15);
+/// Longer answers are not copied for the sender: each connection keeps the buffer.
+const DEFERRED_BYTES_MAX: usize = 1024;
+
+pub struct Socket {
+    incoming: OwnedReadHalf,
+    outgoing: Arc<Outgoing>,
+    sender: Option<Sender>,
+    stalled: Option<Pin<Box<Sleep>>>,
+}
+
+impl Socket {
+    pub fn new(stream: TcpStream, sender: Option<Sender>) -> Self {
+        let (incoming, outgoing) = stream.into_split();
+        Self { incoming, outgoing: Arc::new(Outgoing::new(outgoing)), sender, stalled: None }
+    }
+
+    /// Passes on how a write went, and fails one that has been pending for too long.
+    fn within_limit<T>(&mut self, cx: &mut Context<'_>, poll: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if poll.is_ready() {
+            self.stalled = None;
+            return poll;
+        }
+        let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(WRITE_MAX)));
+        ready!(stalled.as_mut().poll(cx));
+        Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.incoming).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        let sender = self.sender.as_ref().filter(|_| buf.len() <= DEFERRED_BYTES_MAX);
+        let poll = self.outgoing.poll_write(cx, buf, sender);
+        self.within_limit(cx, poll)
+    }
+
+    /// Does not wait for the sender, only for what that could not send. hyper flushes whenever its task is woken.
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !self.outgoing.is_stuck() {
+            return Poll::Ready(Ok(()));
+        }
+        let poll = self.outgoing.poll_flush(cx);
+        self.within_limit(cx, poll)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let poll = self.outgoing.poll_shutdown(cx);
+        self.within_limit(cx, poll)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::io::{Read, Write};
+
+    use hyper::server::conn::http1;
+    use hyper::service::service_fn;
+    use hyper::{Request, Response};
+    use hyper_util::rt::TokioIo;
+    use tokio::net::TcpListener;
+    use tokio::task::spawn_blocking;
+
+    use super::*;
+    use crate::serve::Body;
+
+    async fn pair() -> (std::net::TcpStream, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        client.set_read_timeout(Some(WRITE_MAX)).unwrap();
+        (client, listener.accept().await.unwrap().0)
+    }
+
+    /// Answers each request with its path in angle brackets.
+    fn echo(stream: TcpStream, sender: &Sender) {
+        let io = TokioIo::new(Socket::new(stream, Some(sender.clone())));
+        let answer = async |request: Request<_>| {
+            Ok::<_, Infallible>(Response::new(Body::from(format!("<{}>", request.uri().path()))))
+        };
+        tokio::spawn(http1::Builder::new().writev(false).serve_connection(io, service_fn(answer)));
+    }
+
+    fn read_until(client: &mut std::net::TcpStream, end: &str) -> String {
+        let (mut read, mut buffer) = (String::new(), [0; 4096]);
+        while !read.ends_with(end) {
+            let count = client.read(&mut buffer).unwrap();
+            assert!(count > 0, "closed before {end}");
+            read.push_str(str::from_utf8(&buffer[..count]).unwrap());
+        }
+        read
+    }
+
+    #[tokio::test]
+    async fn an_answer_that_finds_the_socket_full_goes_out_when_the_client_reads() {
+        for connection in ["keep-alive", "close"] {
+            let (mut client, stream) = pair().await;
+            // The system may make room once more, when its buffers have grown.
+            while tokio::time::timeout(Duration::from_millis(300), stream.writable()).await.is_ok() {
+                while stream.try_write(&[b' '; 4096]).is_ok() {}
+            }
+            echo(stream, &Sender::start().unwrap());
+            write!(client, "GET /last HTTP/1.1\r\nconnection: {connection}\r\n\r\n").unwrap();
+            sleep(Duration::from_millis(200)).await;
+            let read = spawn_blocking(move || read_until(&mut client, "</last>")).await.unwrap();
+            assert!(read.trim_start().starts_with("HTTP/1.1 200 OK"), "{connection}");
+        }
+    }
+
+    #[tokio::test]
+    async fn many_clients_get_short_and_long_answers_whole_and_in_order() {
+        let sender = Sender::start().unwrap();
+        let padding = |number| if number % 3 == 0 { DEFERRED_BYTES_MAX } else { 0 };
+        let paths: Vec<String> = (0..11).map(|number| format!("/{number}{}", "x".repeat(padding(number)))).collect();
+        let requests: String = paths.iter().map(|path| format!("GET {path} HTTP/1.1\r\n\r\n")).collect();
+        let mut pairs = Vec::new();
+        for _ in 0..64 {
+            pairs.push(pair().await);
+        }
+        // All are answered at once, so that the sender's thread gets them.
+        let mut clients = Vec::new();
+        for (mut client, stream) in pairs {
+            client.write_all(requests.as_bytes()).unwrap();
+            echo(stream, &sender);
+            clients.push(client);
+        }
+        for mut client in clients {
+            let read = spawn_blocking(move || read_until(&mut client, "</10>")).await.unwrap();
+            let answered: Vec<&str> = read.split(['<', '>']).skip(1).step_by(2).collect();
+            assert_eq!(answered, paths);
+        }
+    }
+}
