@@ -18,11 +18,19 @@ use crate::contest::median;
 /// How many are published in a round, one after the other.
 const MESSAGES: usize = 200;
 /// As long as a frame with one write.
-const BYTES: usize = 150;
+pub const BYTES: usize = 150;
 /// A message that is written to disk.
-const PERSISTENT: u8 = 2;
+pub const PERSISTENT: u8 = 2;
 /// Durable.
 const QUEUES: [&str; 2] = ["dayfly-bench-kept", "dayfly-bench-delivered"];
+
+pub fn address_of(broker: &str) -> Result<AMQPUri> {
+    let mut address: AMQPUri = broker.parse().map_err(|reason| anyhow!("this is no URL of a broker: {reason}"))?;
+    if address.vhost.is_empty() {
+        "/".clone_into(&mut address.vhost);
+    }
+    Ok(address)
+}
 
 /// A connection to the broker, and a queue on it.
 pub struct Bare {
@@ -38,10 +46,7 @@ impl Bare {
     pub fn open(broker: &str, is_delivered: bool) -> Result<Self> {
         let queue = QUEUES[usize::from(is_delivered)];
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        let mut address: AMQPUri = broker.parse().map_err(|reason| anyhow!("this is no URL of a broker: {reason}"))?;
-        if address.vhost.is_empty() {
-            "/".clone_into(&mut address.vhost);
-        }
+        let address = address_of(broker)?;
         let (connection, channel) = runtime.block_on(async {
             let connection = Connection::connect_uri(address, ConnectionProperties::default()).await?;
             let channel = connection.create_channel().await?;

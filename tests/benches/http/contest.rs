@@ -29,15 +29,16 @@ pub struct Row {
     pub name: &'static str,
     pub requests_a_second: [f64; CLIENTS.len()],
     pub latency_ms: [f64; CLIENTS.len()],
+    #[serde(skip)]
+    pub rounds: [Vec<Seen>; CLIENTS.len()],
 }
 
-/// Measures all, and leaves nothing running. Gives the rows, and how long the broker takes for a message, in milliseconds: for
-/// one that stays there, and for one that is delivered.
-pub fn run(broker: &str, extent: Extent) -> Result<(Vec<Row>, [f64; 2])> {
+/// Measures all, and leaves nothing of ours running. Gives the rows, and how long the broker took for a message in each round, in
+/// milliseconds: for one that stays there, and for one that is delivered.
+pub fn run(broker: &str, redis: &Redis, extent: Extent) -> Result<(Vec<Row>, [Vec<f64>; 2])> {
     let bare = [Bare::open(broker, false)?, Bare::open(broker, true)?];
     let mut publish_ms = [Vec::new(), Vec::new()];
     let (increments, gets) = (Script::increments()?, Script::gets()?);
-    let redis = Redis::start()?;
     let node = |arguments: &[&str]| {
         let node = Node::start(&fresh_cluster("http"), "a", arguments)?;
         node.await_ready()?;
@@ -54,7 +55,7 @@ pub fn run(broker: &str, extent: Extent) -> Result<(Vec<Row>, [f64; 2])> {
         (APART, key(apart.url()), &increments),
         (LOCAL, key(local.url()), &increments),
         ("`up`, increments", key(up.url()), &increments),
-        (REDIS, format!("{}/INCR/visits", redis.url), &gets),
+        (REDIS, redis.increment_url(), &gets),
         ("`node`, reads", key(usual.url()), &gets),
         ("webdis and Redis, reads", format!("{}/GET/visits", redis.url), &gets),
     ];
@@ -72,18 +73,19 @@ pub fn run(broker: &str, extent: Extent) -> Result<(Vec<Row>, [f64; 2])> {
             }
         }
     }
-    let row = |((name, ..), seen): (&(&'static str, String, &Script), &[Vec<Seen>; CLIENTS.len()])| Row {
+    let row = |((name, ..), seen): (&(&'static str, String, &Script), [Vec<Seen>; CLIENTS.len()])| Row {
         name,
         requests_a_second: seen.each_ref().map(|seen| median(seen.iter().map(|seen| seen.requests_a_second))),
         latency_ms: seen.each_ref().map(|seen| median(seen.iter().map(|seen| seen.latency_ms))),
+        rounds: seen,
     };
-    let rows = contestants.iter().zip(&seen).map(row).collect();
+    let rows = contestants.iter().zip(seen).map(row).collect();
     for node in [usual, local, gathering, apart] {
         node.leave()?;
     }
     up.end()?;
     bare.into_iter().try_for_each(Bare::close)?;
-    Ok((rows, publish_ms.map(|seen| median(seen.into_iter()))))
+    Ok((rows, publish_ms))
 }
 
 /// The row of this name.

@@ -7,7 +7,9 @@
 mod bare;
 mod contest;
 mod goals;
+mod ideal;
 mod listing;
+mod plain_amqp;
 mod reconciling;
 mod redis;
 mod token;
@@ -23,8 +25,10 @@ use serde::Serialize;
 
 use crate::contest::{CLIENTS, Row};
 use crate::goals::Goal;
+use crate::ideal::Bound;
 use crate::listing::{Listing, Memory};
 use crate::reconciling::Reconciling;
+use crate::redis::Redis;
 
 /// How much is measured.
 #[derive(Clone, Copy)]
@@ -48,6 +52,7 @@ struct Outcome {
     requests_a_second: Vec<Row>,
     lone_write: LoneWrite,
     goals: Vec<Goal>,
+    ideal_server: Bound,
     listing: [Listing; 2],
     memory_mib: Memory,
     bytes_a_difference: Reconciling,
@@ -70,7 +75,12 @@ fn main() -> Result<()> {
         format!("{BROKER_VARIABLE} is not set: this needs a RabbitMQ of its own, which `cargo xtask bench http` brings")
     })?;
     let extent = if arguments.quick { QUICK } else { FULL };
-    let (requests_a_second, [bare_publish_ms, delivered_publish_ms]) = contest::run(&broker, extent)?;
+    let redis = Redis::start()?;
+    let (requests_a_second, publish_ms) = contest::run(&broker, &redis, extent)?;
+    let ideal_server = ideal::measure(&broker, &redis.increment_url(), extent)?;
+    drop(redis);
+    let goals = goals::of(&requests_a_second, &publish_ms[0])?;
+    let [bare_publish_ms, delivered_publish_ms] = publish_ms.map(|rounds| contest::median(rounds.into_iter()));
     let latency = |name| contest::row(&requests_a_second, name).map(|row| row.latency_ms[0]);
     let lone_write = LoneWrite {
         confirmed_ms: latency(contest::USUAL)?,
@@ -78,7 +88,6 @@ fn main() -> Result<()> {
         bare_publish_ms,
         delivered_publish_ms,
     };
-    let goals = goals::of(&requests_a_second, lone_write.confirmed_ms / (bare_publish_ms + lone_write.local_ms))?;
     let (listing, memory_mib) = listing::measure(extent.keys)?;
     let bytes_a_difference = reconciling::count()?;
     let cores = std::thread::available_parallelism()?.get();
@@ -89,6 +98,7 @@ fn main() -> Result<()> {
         requests_a_second,
         lone_write,
         goals,
+        ideal_server,
         listing,
         memory_mib,
         bytes_a_difference,
@@ -109,6 +119,7 @@ fn print(outcome: &Outcome) {
         requests_a_second,
         lone_write,
         goals,
+        ideal_server,
         listing,
         memory_mib,
         bytes_a_difference,
@@ -120,7 +131,7 @@ fn print(outcome: &Outcome) {
     for row in requests_a_second {
         println!("| {} | {} |", row.name, row.requests_a_second.map(|each| format!("{each:.0}")).join(" | "));
     }
-    println!("\n| | ratio | goal | met |\n|---|---|---|---|");
+    println!("\n| | ratio | quartiles | goal | met |\n|---|---|---|---|---|");
     goals.iter().for_each(|goal| println!("{goal}"));
     let LoneWrite { confirmed_ms, local_ms, bare_publish_ms, delivered_publish_ms } = lone_write;
     let Memory { empty, full, emptied } = memory_mib;
@@ -132,6 +143,13 @@ fn print(outcome: &Outcome) {
          broker ({local_ms:.2}); {:.2} ms where the message is also delivered |",
         bare_publish_ms + local_ms,
         delivered_publish_ms + local_ms
+    );
+    let Bound { redis, at_once, confirmed } = ideal_server;
+    println!(
+        "| an ideal server that waits for the broker, {} clients | {confirmed:.0} a second | {at_once:.0} if it does not ({:.2} of that); Redis \
+         {redis:.0} |",
+        clients[clients.len() - 1],
+        confirmed / at_once
     );
     for Listing { keys, page_ms } in listing {
         println!("| a page of 1,000 of {keys} keys | {page_ms:.2} ms | |");

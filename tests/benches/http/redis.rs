@@ -56,6 +56,10 @@ impl Redis {
         Ok(started)
     }
 
+    pub fn increment_url(&self) -> String {
+        format!("{}/INCR/visits", self.url)
+    }
+
     fn run(&mut self, mut command: Command, port: u16) -> Result<()> {
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         self.processes.push(child.with_context(|| format!("{:?}", command.get_program()))?);
