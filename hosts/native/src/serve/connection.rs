@@ -1,12 +1,10 @@
 //! The sockets: how many there are, how large their headers, how slow their peers may be.
 
 use std::convert::Infallible;
-use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::Poll;
 use std::time::Duration;
 
 use hyper::server::conn::http1;
@@ -148,18 +146,10 @@ async fn serve_one<H: House>(socket: Socket, server: &Server<H>, seat: Arc<Seat>
         .writev(false)
         .serve_connection(io, service_fn(async |request| Ok::<_, Infallible>(server.answer(request, &seat).await)));
     let mut connection = pin!(connection);
-    // To poll the future takes two locks, several times a request. Polled once it wakes this task, and a look at the version is enough.
-    let (mut over, mut is_registered) = (pin!(seat.over()), false);
-    let over = poll_fn(|cx| {
-        match std::mem::replace(&mut is_registered, true) && matches!(seat.over.has_changed(), Ok(false)) {
-            true => Poll::Pending,
-            false => over.as_mut().poll(cx),
-        }
-    });
     // How a connection ended is its peer's affair: it has been answered, or is gone.
     tokio::select! {
         _ = connection.as_mut() => return,
-        () = over => connection.as_mut().graceful_shutdown(),
+        () = seat.over() => connection.as_mut().graceful_shutdown(),
     }
     let _ = connection.await;
 }
