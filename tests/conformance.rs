@@ -5,7 +5,7 @@ use std::env;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use dayfly_conformance::player::play;
 use dayfly_conformance::scenario::{Scenario, read_folder};
 use dayfly_conformance::stage::Runner;
@@ -20,6 +20,9 @@ use dayfly_tests::spin::SpinRunner;
 use dayfly_tests::stepped::SteppedRunner;
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 
+/// The runners to play on, with commas between them; without it, all.
+const RUNNERS_VARIABLE: &str = "DAYFLY_TEST_RUNNERS";
+
 fn main() -> Result<()> {
     let mut arguments = Arguments::from_args();
     // Driven replicas wait more than they work.
@@ -27,7 +30,7 @@ fn main() -> Result<()> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
     let scenarios = read_folder(&folder.join("scenarios"))?;
     let program = Arc::new(ProgramRunner::new());
-    let runners: Vec<Arc<dyn Runner>> = vec![
+    let mut runners: Vec<Arc<dyn Runner>> = vec![
         Arc::new(SteppedRunner::core()),
         Arc::new(SteppedRunner::component()),
         Arc::new(NativeRunner),
@@ -38,9 +41,16 @@ fn main() -> Result<()> {
         Arc::new(SpinRunner(Platform::Ours)),
         Arc::new(SpinRunner(Platform::Real)),
     ];
-    let runner_names: Vec<&str> = runners.iter().map(|runner| runner.name()).collect();
+    let mut runner_names: Vec<&str> = runners.iter().map(|runner| runner.name()).collect();
     let scenario_names: Vec<&str> = scenarios.iter().map(|scenario| scenario.name.as_str()).collect();
     let differences = read_differences(&folder.join("known-differences.toml"), &runner_names, &scenario_names)?;
+    if let Ok(chosen) = env::var(RUNNERS_VARIABLE) {
+        let chosen: Vec<&str> = chosen.split(',').collect();
+        let are_known = chosen.iter().all(|name| runner_names.contains(name));
+        ensure!(are_known, "{RUNNERS_VARIABLE} has {chosen:?}, and the runners are {runner_names:?}");
+        runner_names.retain(|name| chosen.contains(name));
+        runners.retain(|runner| chosen.contains(&runner.name()));
+    }
     let matrix = Arc::new(Matrix::new(scenarios.len(), runners.len()));
     let mut trials = Vec::new();
     for (runner_at, runner) in runners.iter().enumerate() {

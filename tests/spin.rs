@@ -428,7 +428,7 @@ fn no_inbox_of_an_instance_outlives_it_for_long() -> Result<()> {
 
 #[test]
 fn the_manifest_passes_on_what_it_declares_and_is_of_this_component() -> Result<()> {
-    let folder = env::var("DAYFLY_SPIN_PACKAGE").context("run the tests by `cargo xtask test`")?;
+    let folder = env::var("DAYFLY_SPIN_PACKAGE").context("run the tests by `cargo xtask test --all`")?;
     for folder in [Path::new(&folder).to_owned(), Path::new(&folder).with_file_name("dayfly-spin-4.0")] {
         let manifest: toml::Table = fs::read_to_string(folder.join("spin.toml"))?.parse()?;
         let component = &manifest["component"]["dayfly"];

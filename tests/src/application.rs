@@ -278,7 +278,9 @@ fn linger(client: &mut Client, seconds: u64) -> Result<Vec<Value>> {
 
 fn package() -> Result<PathBuf> {
     let told = env::var_os(PACKAGE_VARIABLE);
-    Ok(told.with_context(|| format!("{PACKAGE_VARIABLE} is not set: run the tests by `cargo xtask test`"))?.into())
+    Ok(told
+        .with_context(|| format!("{PACKAGE_VARIABLE} is not set: run the tests by `cargo xtask test --all`"))?
+        .into())
 }
 
 /// The platform of this repository: the program stands beside the folder in which cargo put this test.
@@ -286,7 +288,8 @@ fn ours() -> Result<Command> {
     let own = env::current_exe()?;
     let mut folders = own.ancestors().skip(1).take(2);
     let file = folders.find_map(|folder| Some(folder.join("spin-platform")).filter(|file| file.is_file()));
-    let file = file.context("no program `spin-platform` beside this test: run the tests by `cargo xtask test`")?;
+    let file =
+        file.context("no program `spin-platform` beside this test: run the tests by `cargo xtask test --all`")?;
     let mut command = Command::new(file);
     let package = package()?;
     command.arg("--compiled").arg(package.with_file_name("compiled")).arg("--from").arg(package);

@@ -40,7 +40,7 @@ pub fn function(number: usize) -> String {
 
 fn told(variable: &str) -> Result<PathBuf> {
     let value = env::var_os(variable);
-    Ok(value.with_context(|| format!("{variable} is not set: run the tests by `cargo xtask test`"))?.into())
+    Ok(value.with_context(|| format!("{variable} is not set: run the tests by `cargo xtask test --all`"))?.into())
 }
 
 /// A process that is killed when it is dropped.

@@ -15,6 +15,7 @@ mod garage;
 mod harness;
 mod install;
 mod lambda;
+mod lint;
 mod local;
 mod matrix;
 mod mutations;
@@ -77,19 +78,13 @@ enum Task {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGS", verbatim_doc_comment)]
         arguments: Vec<OsString>,
     },
-    /// Run all tests, but for those of clients, packages and installing, and stop at the first step that fails.
+    /// Run the tests of the core, the component and the native program, and stop at the first step that fails.
     ///
-    /// In this order: format, the component and its checks, an earlier component, the tests of xtask and of the core, the
-    /// applications for Spin, the program, the templates and the zip for Lambda, and then, over a RabbitMQ of its own, the
-    /// tests of engine, program and scenarios, with the lints beside them.
-    /// Before the end stands what became of each scenario on each host; the last line counts the tests: `N passed, N failed,
-    /// N skipped`.
-    #[command(verbatim_doc_comment)]
-    Test {
-        /// Write the golden files anew instead of comparing with them. Look at the difference before you commit it.
-        #[arg(long)]
-        bless: bool,
-    },
+    /// It starts a RabbitMQ of its own. Before the end stands what became of each scenario on each host; the last line counts
+    /// the tests: `N passed, N failed, N skipped`.
+    Test(suite::Choice),
+    /// Run clippy on all code, as `test --all` does.
+    Lint,
     /// Install the program as its users do, from a git URL and from the source package, and try each: a cluster, a write, a read.
     ///
     /// It installs what git knows as it is now, into a folder of its own, and removes all of it. It takes some minutes more than a build.
@@ -225,7 +220,11 @@ fn run(Arguments { toolchain, task }: Arguments) -> Result<ExitCode> {
             let arguments: Vec<OsString> = std::iter::once("up".into()).chain(arguments).collect();
             return Err(Program::build(&workspace, &build_component()?)?.become_it(&arguments));
         }
-        Task::Test { bless } => return Ok(Suite::new(&workspace, toolchain, bless).run()),
+        Task::Test(choice) => return Ok(Suite::new(&workspace, toolchain, choice).run()),
+        Task::Lint => {
+            let toolchain = find_toolchain()?;
+            lint::run(&workspace, &toolchain, &Component::build(&workspace, &toolchain)?)?;
+        }
         Task::TestClients { suites, program } => clients::test(&workspace, toolchain, &program, &suites)?,
         Task::TestBucket { filter } => garage::test(&workspace, &build_component()?, filter.as_deref())?,
         Task::TestPackages(program) => packages::test(&workspace, &program.find_or_build(&workspace, toolchain)?)?,

@@ -1,20 +1,23 @@
-//! All tests, but for those of clients, packages and installing.
+//! The tests, but for those of clients, packages and installing.
 
 use std::fs;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode};
-use std::thread::{self, Scope};
+use std::thread::{self, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Result, anyhow, ensure};
+use clap::Args;
 
 use crate::artifact::{self, Artifact};
 use crate::command;
-use crate::component::{self, Component, machine_paths};
+use crate::component::{Component, machine_paths};
 use crate::earlier::{self, Earlier};
 use crate::faketime;
 use crate::garage;
 use crate::harness::{self, TestProgram};
 use crate::lambda::{Architecture, Packager};
+use crate::lint;
 use crate::local::LocalCluster;
 use crate::matrix::{self, Matrix};
 use crate::program::{self, Program};
@@ -49,17 +52,52 @@ const NATIVELY_TESTED: [&str; 10] = [
     "dayfly-signature",
 ];
 
-/// They are a workspace of their own, which nothing else compiles.
-fn lint_fuzz_targets(workspace: &Workspace) -> Result<()> {
-    let mut clippy = workspace.cargo();
-    clippy.args(["clippy", "--manifest-path", "component/core/fuzz/Cargo.toml", "--locked", "--", "-D", "warnings"]);
-    // Named, so that it is not compiled: nothing is linked, and it would take a C++ compiler.
-    command::run(&mut command::yielding(clippy.env("CUSTOM_LIBFUZZER_PATH", workspace.target.join("libfuzzer.a"))))
+/// Tells the conformance suite on which runners to play; without it, on all.
+const RUNNERS_VARIABLE: &str = "DAYFLY_TEST_RUNNERS";
+/// Those that need no package for Lambda or Spin.
+const NATIVE_RUNNERS: &str = "core,component,native,program,node";
+
+/// The test programs that only `--all` runs. They need the packages for Lambda and Spin or an earlier component, which take as long to
+/// build as all the rest; or, `restart`, wait minutes for the broker.
+const ONLY_OF_ALL: [&str; 14] = [
+    "bucket",
+    "deployments",
+    "hosted",
+    "keeper",
+    "lambda",
+    "lambda_watch",
+    "mixed",
+    "restart",
+    "security",
+    "spin",
+    "spin_platform",
+    "spin_restart",
+    "stored",
+    "upgrade",
+];
+
+#[derive(Args, Clone, Copy)]
+pub struct Choice {
+    /// Also all that needs the packages for Lambda and Spin, an earlier component or restarts of the broker, and the lints.
+    #[arg(long)]
+    all: bool,
+    /// Run all, and write the golden files anew instead of comparing with them. Look at the difference before you commit it.
+    #[arg(long)]
+    bless: bool,
+}
+
+/// What `--all` builds besides the program.
+struct Platforms<'a> {
+    packager: Packager<'a>,
+    zip: PathBuf,
+    application: Application,
+    earlier: Vec<Earlier>,
 }
 
 pub struct Suite<'a> {
     workspace: &'a Workspace,
     toolchain: Option<Kind>,
+    all: bool,
     bless: bool,
     tally: Tally,
     /// The steps that have ended, and how long each took.
@@ -69,8 +107,16 @@ pub struct Suite<'a> {
 }
 
 impl<'a> Suite<'a> {
-    pub fn new(workspace: &'a Workspace, toolchain: Option<Kind>, bless: bool) -> Self {
-        Self { workspace, toolchain, bless, tally: Tally::default(), ended: Vec::new(), matrix: None }
+    pub fn new(workspace: &'a Workspace, toolchain: Option<Kind>, Choice { all, bless }: Choice) -> Self {
+        Self {
+            workspace,
+            toolchain,
+            all: all || bless,
+            bless,
+            tally: Tally::default(),
+            ended: Vec::new(),
+            matrix: None,
+        }
     }
 
     /// Runs the steps until one fails, and prints what became of the scenarios, the times and the count.
@@ -82,6 +128,12 @@ impl<'a> Suite<'a> {
         println!("\n== times");
         for (name, time) in &self.ended {
             println!("{:>8.1} s  {name}", time.as_secs_f64());
+        }
+        if !self.all {
+            let programs = ONLY_OF_ALL.join(", ");
+            println!(
+                "\n== left to `cargo xtask test --all`\nthe lints, the scenarios on Lambda and Spin, and the tests {programs}"
+            );
         }
         let mut code = ExitCode::SUCCESS;
         if let Err(error) = outcome {
@@ -96,33 +148,35 @@ impl<'a> Suite<'a> {
         code
     }
 
-    /// The steps. The component comes before what needs it; apart from that the quick ones come first. What contains wasmtime is built in the release profile alone.
+    /// The steps. The component comes before what needs it; apart from that the quick ones come first. Builds go on in the background, on
+    /// the processor that is idle while a crate is optimised as a whole. What contains wasmtime is built in the release profile alone.
     fn steps<'scope>(&mut self, background: &'scope Scope<'scope, '_>) -> Result<()>
     where
         'a: 'scope,
     {
         let workspace = self.workspace;
         self.step("format", |_| command::run(workspace.cargo().args(["fmt", "--all", "--check"])))?;
-        let packager = self.step("tools for Lambda", |_| Packager::find_or_install(workspace))?;
-        // It takes the processor that is idle while each guest is optimised as a whole, and while packages are installed.
-        let mut bootstrap = command::yielding(&packager.bootstrap_build(Architecture::X86_64)?);
-        let bootstrap = background.spawn(move || command::run(&mut bootstrap));
+        let mut lambda = None;
+        if self.all {
+            let packager = self.step("tools for Lambda", |_| Packager::find_or_install(workspace))?;
+            let mut bootstrap = command::yielding(&packager.bootstrap_build(Architecture::X86_64)?);
+            lambda = Some((packager, background.spawn(move || command::run(&mut bootstrap))));
+        }
         let (toolchain, component) = self.step("component", |suite| {
             let toolchain = Toolchain::find(workspace, suite.toolchain)?;
             let component = Component::build(workspace, &toolchain)?;
-            Ok((toolchain, component))
-        })?;
-        let machine_paths = machine_paths(workspace, &toolchain)?;
-        self.step("checks of the component", |suite| {
             suite.check(&Artifact {
                 name: "component",
                 bytes: &component.bytes,
                 golden: artifact::REPLICA_GOLDEN,
                 imports: &artifact::REPLICA_IMPORTS,
-                machine_paths: &machine_paths,
-            })
+                machine_paths: &machine_paths(workspace, &toolchain)?,
+            })?;
+            Ok((toolchain, component))
         })?;
-        let earlier = self.step("earlier components", |_| Earlier::build_pinned(workspace, &toolchain))?;
+        let on_hosts = |subcommand| program::cargo_on_hosts(workspace, &component, subcommand);
+        let mut build = command::yielding(on_hosts("build").args(["--release", "--bins"]));
+        let built = background.spawn(move || TestProgram::build_all(&mut build));
         self.step("tests of xtask", |suite| {
             suite.tests(workspace.cargo().args(["test", "--profile", "xtask", "--package", "xtask"]))
         })?;
@@ -132,94 +186,103 @@ impl<'a> Suite<'a> {
             suite.tell_whether_to_bless(&mut test);
             suite.tests(test.args(["test", "--no-fail-fast"]).args(packages))
         })?;
+        let guests = self.all.then(|| self.build_guests(&toolchain, &component)).transpose()?;
+        let mut programs = self.step("build of the program and its tests", |_| joined(built))?;
+        programs.retain(|program| self.all || !ONLY_OF_ALL.contains(&program.name.as_str()));
+        // They are ended when they are dropped, also if the tests fail.
+        let brokers = self.step("start of RabbitMQ, for each test program that runs at a time", |_| {
+            (0..LANES).map(|number| RabbitMq::start_for_tests(workspace, number)).collect::<Result<Vec<_>>>()
+        })?;
+        let nodes = self.step("start of a RabbitMQ of three nodes", |_| Nodes::start_for_tests(workspace))?;
+        let packaging = lambda.map(|(packager, bootstrap)| {
+            background.spawn(move || {
+                joined(bootstrap)?;
+                Ok((packager.package(Architecture::X86_64)?, packager))
+            })
+        });
+        let mut common = on_hosts("test");
+        self.tell_whether_to_bless(&mut common);
+        self.step("tests of the experiments and the simulation", |suite| {
+            LocalCluster::fill_cache(Program::built(workspace).path())?;
+            let computing = programs.extract_if(.., |program| program.is_computing()).collect();
+            harness::run_all(workspace, computing, &common, &[Command::new("cargo")], &mut suite.tally)
+        })?;
+        let mut platforms = None;
+        if let Some(((application, earlier), packaging)) = guests.zip(packaging) {
+            self.step("tests of the parts of Spin's guest", |suite| {
+                let mut test = workspace.cargo();
+                brokers[0].announce_to(&mut test);
+                suite.tests(test.args(["test", "--no-fail-fast", "--package", "dayfly-spin"]))
+            })?;
+            let (zip, packager) = self.step("package for Lambda", |_| joined(packaging))?;
+            platforms = Some(Platforms { packager, zip, application, earlier });
+        }
+        nodes.announce_to(&mut common)?;
+        thread::scope(|scope| {
+            // The tests mostly wait.
+            let linted = self.all.then(|| scope.spawn(|| lint::run(workspace, &toolchain, &component)));
+            let tested = self.step("tests of engine, program and scenarios", |suite| {
+                suite.test_over_brokers(programs, common, platforms.as_ref(), &brokers)
+            });
+            tested.and(linted.map_or(Ok(()), |linted| self.step("lints", |_| joined(linted))))
+        })
+    }
+
+    /// The application for the newest Spin, and the earlier components.
+    fn build_guests(&mut self, toolchain: &Toolchain, component: &Component) -> Result<(Application, Vec<Earlier>)> {
+        let workspace = self.workspace;
+        let earlier = self.step("earlier components", |_| Earlier::build_pinned(workspace, toolchain))?;
         let application = self.step("applications for Spin, and checks of their guests", |suite| {
-            let mut applications = Application::package_all(workspace, &toolchain, &component)?;
+            let mut applications = Application::package_all(workspace, toolchain, component)?;
             for application in &applications {
                 suite.check(&Artifact {
                     name: application.release.tests,
                     bytes: &application.guest,
                     golden: application.release.golden,
                     imports: &spin::GUEST_IMPORTS,
-                    machine_paths: &machine_paths,
+                    machine_paths: &machine_paths(workspace, toolchain)?,
                 })?;
             }
             Ok(applications.swap_remove(0))
         })?;
-        let on_hosts = |subcommand| program::cargo_on_hosts(workspace, &component, subcommand);
-        let name = "build of the program and its tests, and meanwhile the checks of the templates";
-        let mut programs = self.step(name, |_| {
-            thread::scope(|scope| {
-                // Their validators are downloaded.
-                let checked = scope.spawn(|| templates::check(workspace));
-                let built = TestProgram::build_all(on_hosts("build").args(["--release", "--bins"]));
-                checked.join().unwrap_or_else(|_| Err(anyhow!("the templates were not checked: a bug"))).and(built)
-            })
-        })?;
-        // They are ended when they are dropped, also if the tests fail.
-        let brokers = self.step("start of RabbitMQ, for each test program that runs at a time", |_| {
-            (0..LANES).map(|number| RabbitMq::start_for_tests(workspace, number)).collect::<Result<Vec<_>>>()
-        })?;
-        let nodes = self.step("start of a RabbitMQ of three nodes", |_| Nodes::start_for_tests(workspace))?;
-        let computing = programs.extract_if(.., |program| program.is_computing()).collect();
-        let name =
-            "package for Lambda, and meanwhile tests of the guest's own parts, the experiments and the simulation";
-        let zip = self.step(name, |suite| {
-            thread::scope(|scope| {
-                let packaged = scope.spawn(|| {
-                    bootstrap.join().unwrap_or_else(|_| Err(anyhow!("bootstrap was not built: a bug")))?;
-                    packager.package(Architecture::X86_64)
-                });
-                let mut test = workspace.cargo();
-                brokers[0].announce_to(&mut test);
-                let tested = suite.tests(test.args(["test", "--no-fail-fast", "--package", "dayfly-spin"]));
-                let filled = LocalCluster::fill_cache(Program::built(workspace).path());
-                let mut common = on_hosts("test");
-                suite.tell_whether_to_bless(&mut common);
-                let computed =
-                    harness::run_all(workspace, computing, &common, &[Command::new("cargo")], &mut suite.tally);
-                let packaged = packaged.join().unwrap_or_else(|_| Err(anyhow!("the package was not made: a bug")));
-                tested.and(filled).and(computed).and(packaged)
-            })
-        })?;
-        let lint = || {
-            let mut clippy = workspace.cargo();
-            clippy.args(["clippy", "--workspace", "--all-targets", "--release", "--", "-D", "warnings"]);
-            command::run(&mut command::yielding(clippy.env(component::VARIABLE, &component.path)))?;
-            lint_fuzz_targets(workspace)?;
-            spin::lint_guest(workspace, &toolchain)
-        };
-        self.step("tests of engine, program and scenarios, and meanwhile the lints", |suite| {
-            let mut common = on_hosts("test");
-            nodes.announce_to(&mut common)?;
-            faketime::announce_to(&mut common)?;
+        self.step("templates for Lambda", |_| templates::check(workspace))?;
+        Ok((application, earlier))
+    }
+
+    /// Of `common` only the environment counts.
+    fn test_over_brokers(
+        &mut self,
+        mut programs: Vec<TestProgram>,
+        mut common: Command,
+        platforms: Option<&Platforms<'_>>,
+        brokers: &[RabbitMq],
+    ) -> Result<()> {
+        let workspace = self.workspace;
+        faketime::announce_to(&mut common)?;
+        common.env(RUNNERS_VARIABLE, NATIVE_RUNNERS);
+        if let Some(Platforms { packager, zip, application, earlier }) = platforms {
+            common.env_remove(RUNNERS_VARIABLE);
             if !garage::announce_to(workspace, &mut common)? {
                 println!("-- {} is skipped: it needs micromamba or garage on the PATH", garage::TESTS);
                 programs.retain(|program| program.name != garage::TESTS);
-                suite.tally.ignored += 1;
+                self.tally.ignored += 1;
             }
-            packager.announce_to(&zip, &mut common)?;
+            packager.announce_to(zip, &mut common)?;
             application.announce_to(&mut common);
-            earlier::announce_to(&earlier, &mut common)?;
-            suite.tell_whether_to_bless(&mut common);
-            let threads = thread::available_parallelism().map_or(1, usize::from).max(TEST_THREADS_MIN);
-            common.env("RUST_TEST_THREADS", threads.to_string());
-            // What an earlier run left must not be taken for this one's.
-            let file = workspace.target.join("matrix.tsv");
-            if file.exists() {
-                fs::remove_file(&file)?;
-            }
-            common.env(matrix::VARIABLE, &file);
-            let mut lanes = [(); LANES].map(|()| Command::new("cargo"));
-            std::iter::zip(&brokers, &mut lanes).for_each(|(rabbitmq, lane)| rabbitmq.announce_to(lane));
-            let (outcome, linted) = thread::scope(|scope| {
-                // The tests mostly wait.
-                let linted = scope.spawn(lint);
-                let outcome = harness::run_all(workspace, programs, &common, &lanes, &mut suite.tally);
-                (outcome, linted.join().unwrap_or_else(|_| Err(anyhow!("nothing was linted: a bug"))))
-            });
-            let matrix = Matrix::read(&file).map(|matrix| suite.matrix = Some(matrix));
-            outcome.and(linted.context("the lints failed")).and(matrix)
-        })
+            earlier::announce_to(earlier, &mut common)?;
+        }
+        let threads = thread::available_parallelism().map_or(1, usize::from).max(TEST_THREADS_MIN);
+        common.env("RUST_TEST_THREADS", threads.to_string());
+        // What an earlier run left must not be taken for this one's.
+        let file = workspace.target.join("matrix.tsv");
+        if file.exists() {
+            fs::remove_file(&file)?;
+        }
+        common.env(matrix::VARIABLE, &file);
+        let mut lanes = [(); LANES].map(|()| Command::new("cargo"));
+        std::iter::zip(brokers, &mut lanes).for_each(|(rabbitmq, lane)| rabbitmq.announce_to(lane));
+        let outcome = harness::run_all(workspace, programs, &common, &lanes, &mut self.tally);
+        outcome.and(Matrix::read(&file).map(|matrix| self.matrix = Some(matrix)))
     }
 
     /// Tells a command's tests to write their golden files anew, or not to: a variable that was left set must not turn
@@ -258,4 +321,8 @@ impl<'a> Suite<'a> {
         ensure!(counter.tally.passed > 0, "no test ran");
         Ok(())
     }
+}
+
+fn joined<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
+    thread.join().unwrap_or_else(|_| Err(anyhow!("a thread of xtask panicked")))
 }

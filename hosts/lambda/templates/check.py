@@ -1,5 +1,5 @@
 """What the templates' own validators do not see, or cannot without AWS's provider: names that nothing declares, declared
-ones that nothing uses, and what has to agree with other places. Run by `cargo xtask test`, in a Python that has hcl2."""
+ones that nothing uses, and what has to agree with other places. Run by `cargo xtask test --all`, in a Python that has hcl2."""
 
 import pathlib
 import re

@@ -1,5 +1,5 @@
 """Has SAM's own tool read its template and upload the zip, as `sam deploy` does first, to a storage service of this
-process's own, with the options that users are told to give. Run by `cargo xtask test`, in a Python that has that tool."""
+process's own, with the options that users are told to give. Run by `cargo xtask test --all`, in a Python that has that tool."""
 
 import http.server
 import json

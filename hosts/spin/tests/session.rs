@@ -1,4 +1,4 @@
-//! The session on a real RabbitMQ, over a plain socket: each route, outcome and refusal. `cargo xtask test` runs one
+//! The session on a real RabbitMQ, over a plain socket: each route, outcome and refusal. `cargo xtask test --all` runs one
 //! and tells where it is; without it these tests fail, and say so.
 
 use std::collections::VecDeque;
@@ -20,7 +20,7 @@ const GLANCE: Duration = Duration::from_millis(10);
 fn url() -> String {
     std::env::var("DAYFLY_TEST_BROKER").unwrap_or_else(|_| {
         panic!(
-            "DAYFLY_TEST_BROKER is not set: these tests need a RabbitMQ of their own, which `cargo xtask test` brings"
+            "DAYFLY_TEST_BROKER is not set: these tests need a RabbitMQ of their own, which `cargo xtask test --all` brings"
         )
     })
 }

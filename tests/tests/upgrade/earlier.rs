@@ -45,7 +45,7 @@ impl Earlier {
     /// None, with what to run.
     pub fn told() -> Result<Vec<Self>> {
         let told = env::var_os(VARIABLE).with_context(|| {
-            format!("{VARIABLE} names no earlier component: run `cargo xtask upgrade`, which builds some, or `cargo xtask test`")
+            format!("{VARIABLE} names no earlier component: run `cargo xtask upgrade`, which builds some, or `cargo xtask test --all`")
         })?;
         let told: Vec<Self> = env::split_paths(&told).map(Self::at).collect::<Result<_>>()?;
         ensure!(!told.is_empty(), "{VARIABLE} is empty: run `cargo xtask upgrade`");

@@ -1,5 +1,5 @@
 //! Rolling upgrades: replicas of an earlier component and of the present one in one cluster, driven by the engine over its bus.
-//! Both are real components in wasmtime. `cargo xtask test` and `cargo xtask upgrade` build the earlier ones, from the commits
+//! Both are real components in wasmtime. `cargo xtask test --all` and `cargo xtask upgrade` build the earlier ones, from the commits
 //! that `tests/upgrade.toml` or the command line names, and tell them by `DAYFLY_TEST_EARLIER`. One test a commit and story.
 
 mod cluster;
