@@ -15,6 +15,8 @@ const GATHER_A_WRITE: Duration = Duration::from_micros(40);
 const WORTH_A_FRAME: usize = 60;
 /// The next writes of so many clients are waited for as long as the broker takes to confirm a frame.
 const CLIENTS_A_CONFIRMATION: u32 = 16;
+/// More clients than this are not waited for: it is better that the broker works for some while the others are answered.
+const CLIENTS_MAX: usize = 64;
 /// A shorter wait is not begun: a host's timer would make a millisecond of it.
 const WAIT_MIN: Duration = Duration::from_micros(200);
 
@@ -28,14 +30,16 @@ pub(crate) struct Gathering {
 }
 
 impl Gathering {
-    pub(crate) fn note_answered(&mut self, clients: usize, frames: &Frames, now: Duration) {
+    /// `others`: how many still wait.
+    pub(crate) fn note_answered(&mut self, clients: usize, others: usize, frames: &Frames, now: Duration) {
         if clients == 0 {
             return;
         }
         let still_expected = if now < self.until { self.expected } else { 0 };
         self.expected = still_expected.saturating_add(u32::try_from(clients).unwrap_or(u32::MAX));
         let wait = frames.confirm_time.saturating_mul(self.expected) / CLIENTS_A_CONFIRMATION;
-        self.until = if wait < WAIT_MIN { now } else { now + wait };
+        let are_many = self.expected as usize + others > CLIENTS_MAX;
+        self.until = if wait < WAIT_MIN || are_many { now } else { now + wait };
     }
 
     pub(crate) fn note_write(&mut self) {

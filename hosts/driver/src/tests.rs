@@ -248,8 +248,8 @@ fn who_waits_has_the_next_burst_sent_and_others_gather_meanwhile() {
 
 #[test]
 fn the_next_frame_waits_a_moment_for_clients_that_were_just_answered() {
-    const CLIENTS: usize = 16;
-    for returning in [CLIENTS, CLIENTS / 2] {
+    // Of so many the frame waits for so many, and then perhaps for its time. For too many it does not wait.
+    for (clients, awaited, is_late) in [(16, 16, false), (16, 8, true), (100, 1, false)] {
         let mut rig = Rig::with(Policy { prompt: true, ..POLICY });
         rig.driver.linked(0, rig.now());
         rig.driver.begin(rig.now());
@@ -259,16 +259,16 @@ fn the_next_frame_waits_a_moment_for_clients_that_were_just_answered() {
             rig.after = Some(id);
             rig.turn()
         };
-        (0..CLIENTS).for_each(|_| drop(write(&mut rig, 1)));
+        (0..clients).for_each(|_| drop(write(&mut rig, 1)));
         rig.effects.frames = vec![1];
         assert_eq!(rig.turn(), ["send burst", "publish [1]"]);
         // Smoothed, a confirmation takes 2 ms then.
         rig.now_ms += 16;
-        assert_eq!(rig.settle(1, Verdict::Confirmed).len(), CLIENTS + 1);
-        for _ in 1..returning {
+        assert_eq!(rig.settle(1, Verdict::Confirmed).len(), clients + 1);
+        for _ in 1..awaited {
             assert_eq!(write(&mut rig, 2), ["invoke"]);
         }
-        if returning == CLIENTS {
+        if !is_late {
             assert_eq!(write(&mut rig, 2), ["invoke", "send burst"]);
         } else {
             assert_eq!(rig.driver.due(rig.now()), Some(rig.now().steady + Duration::from_millis(2)));

@@ -186,7 +186,7 @@ impl<H: Host> Driver<H> {
             match receipt.verdict {
                 Verdict::Confirmed => {
                     let answers = self.answers.take(receipt.id);
-                    self.gathering.note_answered(answers.len(), &self.frames, now.steady);
+                    self.gathering.note_answered(answers.len(), self.answers.len(), &self.frames, now.steady);
                     self.actions.extend(answers.map(Action::Answer));
                 }
                 Verdict::Failed | Verdict::Unroutable if self.policy.is_model => {}

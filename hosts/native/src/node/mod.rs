@@ -8,7 +8,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use dayfly_engine::{
-    BrokerError, DirectoryVault, Ended, Gate, Lease, Replica, ReplicaOptions, Runtime, SystemWorld, Vault,
+    BrokerError, Confirm, DirectoryVault, Ended, Gate, Lease, Replica, ReplicaOptions, Runtime, SystemWorld, Vault,
 };
 use serde_json::json;
 use tokio::sync::watch;
@@ -123,6 +123,8 @@ async fn node(
     let mut end = Signals::new()?;
     let (listener, url) = replica::listen(values).await?;
     let broker = replica::Brokerage::of(values).connect().map_err(|error| Failure::of_broker(&error))?;
+    let sender = has_sender.then(|| Sender::start(options.confirm == Confirm::Local));
+    let sender = sender.transpose().context("no threads to be had")?;
     let gate = Gate::of(&runtime);
     let starting = behind.spawn(async move { Replica::start(&runtime, broker, SystemWorld, options).await });
     let replica = tokio::select! {
@@ -147,7 +149,6 @@ async fn node(
     }));
     let connections = Connections::of(values);
     let server = Server::new(house, replica::strangers(values, &listener)?, gate);
-    let sender = has_sender.then(Sender::start).transpose().context("no threads to be had")?;
     let serving = tokio::spawn(connection::serve(listener, server, connections, sender, over));
     tokio::select! {
         () = end.first() => {}

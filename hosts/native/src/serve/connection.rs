@@ -7,6 +7,8 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use hyper::Request;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -136,7 +138,11 @@ async fn accept(listener: &TcpListener, room: &Arc<Semaphore>) -> io::Result<(Tc
 }
 
 async fn serve_one<H: House>(socket: Socket, server: &Server<H>, seat: Arc<Seat>) {
-    let io = TokioIo::new(socket);
+    let outgoing = socket.outgoing();
+    let answer = async |request: Request<Incoming>| {
+        outgoing.note_request(request.method());
+        Ok::<_, Infallible>(server.answer(request, &seat).await)
+    };
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_MAX)
@@ -144,7 +150,7 @@ async fn serve_one<H: House>(socket: Socket, server: &Server<H>, seat: Arc<Seat>
         .max_headers(HEADERS_MAX)
         // Answers are small: to copy head and body together costs less than to have the system gather them.
         .writev(false)
-        .serve_connection(io, service_fn(async |request| Ok::<_, Infallible>(server.answer(request, &seat).await)));
+        .serve_connection(TokioIo::new(socket), service_fn(answer));
     let mut connection = pin!(connection);
     // How a connection ended is its peer's affair: it has been answered, or is gone.
     tokio::select! {

@@ -9,6 +9,7 @@ use std::sync::mpsc::{TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 
+use hyper::Method;
 use tokio::io::AsyncWrite;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::mpsc;
@@ -20,10 +21,14 @@ type Batch = Vec<Arc<Outgoing>>;
 
 /// Clones are the same sender. It ends with the last of them.
 #[derive(Clone)]
-pub struct Sender(mpsc::UnboundedSender<Arc<Outgoing>>);
+pub struct Sender {
+    queue: mpsc::UnboundedSender<Arc<Outgoing>>,
+    takes_writes: bool,
+}
 
 impl Sender {
-    pub fn start() -> io::Result<Self> {
+    /// `takes_writes`: not if they wait for the broker. Their answers come when the first thread has little else to do, and would only be late.
+    pub fn start(takes_writes: bool) -> io::Result<Self> {
         let send = |batch: Batch| batch.iter().for_each(|outgoing| outgoing.send());
         let (to_thread, batches) = sync_channel(1);
         std::thread::Builder::new().name("sender".to_owned()).spawn(move || batches.into_iter().for_each(send))?;
@@ -42,7 +47,7 @@ impl Sender {
                 }
             }
         });
-        Ok(Self(queue))
+        Ok(Self { queue, takes_writes })
     }
 }
 
@@ -52,6 +57,7 @@ pub struct Outgoing {
     /// The socket did not take all from the sender, so the connection has to send the rest. Outside of the lock, which the sender
     /// holds while it sends.
     is_stuck: AtomicBool,
+    answers_write: AtomicBool,
 }
 
 struct State {
@@ -64,7 +70,12 @@ struct State {
 impl Outgoing {
     pub fn new(half: OwnedWriteHalf) -> Self {
         let state = State { half, unsent: Vec::new(), connection: Waker::noop().clone() };
-        Self { state: Mutex::new(state), is_stuck: AtomicBool::new(false) }
+        Self { state: Mutex::new(state), is_stuck: AtomicBool::new(false), answers_write: AtomicBool::new(false) }
+    }
+
+    /// Tells what the next answer is for.
+    pub fn note_request(&self, method: &Method) {
+        self.answers_write.store(!method.is_safe(), Ordering::Relaxed);
     }
 
     /// Leaves the bytes to the sender, or without one writes them.
@@ -75,7 +86,8 @@ impl Outgoing {
         sender: Option<&Sender>,
     ) -> Poll<io::Result<usize>> {
         let mut state = ready!(self.poll_emptied(cx))?;
-        if sender.is_none_or(|sender| sender.0.send(Arc::clone(self)).is_err()) {
+        let sender = sender.filter(|sender| sender.takes_writes || !self.answers_write.load(Ordering::Relaxed));
+        if sender.is_none_or(|sender| sender.queue.send(Arc::clone(self)).is_err()) {
             return Pin::new(&mut state.half).poll_write(cx, bytes);
         }
         state.unsent.extend_from_slice(bytes);

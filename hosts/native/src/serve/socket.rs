@@ -31,6 +31,10 @@ impl Socket {
         Self { incoming, outgoing: Arc::new(Outgoing::new(outgoing)), sender, stalled: None }
     }
 
+    pub fn outgoing(&self) -> Arc<Outgoing> {
+        Arc::clone(&self.outgoing)
+    }
+
     /// Passes on how a write went, and fails one that has been pending for too long.
     fn within_limit<T>(&mut self, cx: &mut Context<'_>, poll: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if poll.is_ready() {
@@ -120,7 +124,7 @@ mod tests {
             while tokio::time::timeout(Duration::from_millis(300), stream.writable()).await.is_ok() {
                 while stream.try_write(&[b' '; 4096]).is_ok() {}
             }
-            echo(stream, &Sender::start().unwrap());
+            echo(stream, &Sender::start(true).unwrap());
             write!(client, "GET /last HTTP/1.1\r\nconnection: {connection}\r\n\r\n").unwrap();
             sleep(Duration::from_millis(200)).await;
             let read = spawn_blocking(move || read_until(&mut client, "</last>")).await.unwrap();
@@ -130,7 +134,7 @@ mod tests {
 
     #[tokio::test]
     async fn many_clients_get_short_and_long_answers_whole_and_in_order() {
-        let sender = Sender::start().unwrap();
+        let sender = Sender::start(true).unwrap();
         let padding = |number| if number % 3 == 0 { DEFERRED_BYTES_MAX } else { 0 };
         let paths: Vec<String> = (0..11).map(|number| format!("/{number}{}", "x".repeat(padding(number)))).collect();
         let requests: String = paths.iter().map(|path| format!("GET {path} HTTP/1.1\r\n\r\n")).collect();
