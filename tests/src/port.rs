@@ -2,7 +2,7 @@
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
 
 /// Below those that the system gives to outgoing connections. One of these might be taken before the server listens: by anybody's
@@ -10,7 +10,10 @@ use std::ops::Range;
 const PORTS: Range<u64> = 10_000..30_000;
 const TRIES: usize = 100;
 
-/// A port of loopback that is free now, and is likely to stay so.
+/// A TCP port of loopback that is free now, and that no other call gives while this process lives, in whichever process.
+///
+/// Two tests that drew the same port before either server listened would both talk to one of the servers. So the UDP port of the same
+/// number stays bound, as a lock.
 ///
 /// # Errors
 /// All that were tried are taken.
@@ -18,6 +21,24 @@ pub fn free_port() -> io::Result<u16> {
     let random = || PORTS.start + RandomState::new().build_hasher().finish() % (PORTS.end - PORTS.start);
     // The cast holds: all of them are ports.
     let mut tried = (0..TRIES).map(|_| random() as u16);
-    let free = tried.find(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok());
-    free.ok_or_else(|| io::ErrorKind::AddrInUse.into())
+    tried.find(|port| reserve(*port).is_ok()).ok_or_else(|| io::ErrorKind::AddrInUse.into())
+}
+
+fn reserve(port: u16) -> io::Result<()> {
+    let lock = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))?;
+    TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
+    std::mem::forget(lock);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_is_given_once_though_nobody_listens_on_it_yet() {
+        let port = free_port().unwrap();
+        assert_eq!(reserve(port).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("the server can have it");
+    }
 }
