@@ -4,7 +4,7 @@
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use dayfly_tests::application::{Application, Platform, StateFolder};
 use dayfly_tests::control::control;
 use dayfly_tests::node::{Node, fresh_cluster};
@@ -28,18 +28,20 @@ fn a_restart_of_the_broker_loses_nothing() -> Result<()> {
     control(&["start_app"])?;
     ensure!(read.value()? == json!(1), "{read:?}");
     ensure!(answer.status == 503 && answer.code()? == "unconfirmed", "{answer:?}");
+    // What is unconfirmed is applied, so each attempt counts. A read at Spin would not do: it may meet an instance that lags.
+    let mut attempts = 2;
     await_that("writes are confirmed again", || {
         let answer = increment()?;
+        attempts += 1;
         ensure!(answer.status == 200 || answer.code()? == "unconfirmed", "{answer:?}");
-        // What is unconfirmed is applied, so that only the number of attempts would tell the sum.
         thread::sleep(Duration::from_millis(100));
         Ok(answer.status == 200)
     })?;
-    let sum = application.get("/v1/data/gcounter/n")?.value()?;
+    let count = || node.client()?.get("/v1/data/gcounter/n")?.value();
     await_that("the native replica has every write, those that were not confirmed included", || {
-        let answer = node.client()?.get("/v1/data/gcounter/n")?;
-        Ok(answer.status == 200 && answer.value()? == sum)
-    })?;
+        Ok(count().is_ok_and(|count| count == json!(attempts)))
+    })
+    .with_context(|| format!("{:?} of {attempts}: {:?}", count(), node.status()))?;
     application.kill()?;
     node.leave()
 }
