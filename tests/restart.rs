@@ -3,10 +3,10 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{env, fs, thread};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::Answer;
 use dayfly_tests::control::control;
 use dayfly_tests::node::{Node, fresh_cluster, settle};
@@ -32,6 +32,11 @@ fn a_broker_that_lost_its_disk_is_made_anew_by_those_that_live() {
 #[test]
 fn a_replica_that_thaws_after_a_newcomer_made_a_new_log_fills_it() {
     run(lost_disk_and_newcomer);
+}
+
+#[test]
+fn a_replica_that_starts_from_its_folder_after_a_newcomer_made_a_new_log_fills_it() {
+    run(new_log_and_folder);
 }
 
 #[test]
@@ -116,6 +121,26 @@ fn lost_disk_and_newcomer() -> Result<()> {
     ensure!(increment(&newcomer)? == 200);
     old.thaw()?;
     let late = outlive(&cluster, [old, newcomer])?;
+    ensure!(late.client()?.get(UNTOUCHED)?.value()? == 7);
+    ensure!(late.client()?.get("/v1/data/gcounter/k")?.value()? == 1);
+    late.leave()
+}
+
+fn new_log_and_folder() -> Result<()> {
+    let cluster = fresh_cluster("folder");
+    let folder = env::temp_dir().join(&cluster);
+    let data = folder.to_str().context("the folder is UTF-8")?;
+    let old = Node::start(&cluster, "old", &["--data", data])?;
+    old.await_ready()?;
+    old.client()?.send("POST", UNTOUCHED, &[], br#"{"increment":7}"#)?.value()?;
+    old.leave()?;
+    let newcomer = Node::start(&cluster, "newcomer", &["--log"])?;
+    newcomer.await_ready()?;
+    ensure!(increment(&newcomer)? == 200);
+    let old = Node::start(&cluster, "old", &["--log", "--data", data])?;
+    settle(&[&old, &newcomer], PATIENCE)?;
+    let late = outlive(&cluster, [old, newcomer])?;
+    fs::remove_dir_all(&folder)?;
     ensure!(late.client()?.get(UNTOUCHED)?.value()? == 7);
     ensure!(late.client()?.get("/v1/data/gcounter/k")?.value()? == 1);
     late.leave()

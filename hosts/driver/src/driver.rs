@@ -267,7 +267,8 @@ impl<H: Host> Driver<H> {
         self.has_lost_link = true;
     }
 
-    /// The log, or an inbox that the replica had, was not there when the host connected.
+    /// The log may lack what the replica has: it, or an inbox that the replica had, was not there when the host connected, or the state
+    /// comes from a folder.
     pub fn doubt_log(&mut self) {
         self.doubts_log = true;
     }

@@ -89,6 +89,10 @@ impl Drive {
         }
         self.instance.check_cluster_keys()?;
         self.note_unread(unread);
+        if !parts.is_empty() {
+            // A replica without this state may have begun the log anew meanwhile, and nothing at the broker would show that.
+            self.driver.doubt_log();
+        }
         Ok(())
     }
 
