@@ -29,6 +29,7 @@ pub struct Row {
     pub name: &'static str,
     pub requests_a_second: [f64; CLIENTS.len()],
     pub latency_ms: [f64; CLIENTS.len()],
+    pub processor_us: [f64; CLIENTS.len()],
     #[serde(skip)]
     pub rounds: [Vec<Seen>; CLIENTS.len()],
 }
@@ -77,6 +78,7 @@ pub fn run(broker: &str, redis: &Redis, extent: Extent) -> Result<(Vec<Row>, [Ve
         name,
         requests_a_second: seen.each_ref().map(|seen| median(seen.iter().map(|seen| seen.requests_a_second))),
         latency_ms: seen.each_ref().map(|seen| median(seen.iter().map(|seen| seen.latency_ms))),
+        processor_us: seen.each_ref().map(|seen| median(seen.iter().map(|seen| seen.processor_us))),
         rounds: seen,
     };
     let rows = contestants.iter().zip(seen).map(row).collect();

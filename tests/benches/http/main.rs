@@ -126,10 +126,13 @@ fn print(outcome: &Outcome) {
         token_us: [new_us, known_us],
     } = outcome;
     println!("\nRequests a second on {cores} cores, which servers, broker and clients share\n");
-    println!("| clients | {} |", clients.map(|clients| clients.to_string()).join(" | "));
-    println!("|---|{}", "---|".repeat(clients.len()));
+    let last = clients.len() - 1;
+    let columns = clients.map(|clients| clients.to_string()).join(" | ");
+    println!("| clients | {columns} | processor time a request, {} clients |", clients[last]);
+    println!("|---|{}---|", "---|".repeat(clients.len()));
     for row in requests_a_second {
-        println!("| {} | {} |", row.name, row.requests_a_second.map(|each| format!("{each:.0}")).join(" | "));
+        let rates = row.requests_a_second.map(|each| format!("{each:.0}")).join(" | ");
+        println!("| {} | {rates} | {:.0} µs |", row.name, row.processor_us[last]);
     }
     println!("\n| | ratio | quartiles | goal | met |\n|---|---|---|---|---|");
     goals.iter().for_each(|goal| println!("{goal}"));
@@ -148,7 +151,7 @@ fn print(outcome: &Outcome) {
     println!(
         "| an ideal server that waits for the broker, {} clients | {confirmed:.0} a second | {at_once:.0} if it does not ({:.2} of that); Redis \
          {redis:.0} |",
-        clients[clients.len() - 1],
+        clients[last],
         confirmed / at_once
     );
     for Listing { keys, page_ms } in listing {
