@@ -22,8 +22,18 @@ const REPOSITORY: &str = "dayfly-test-install";
 
 /// The large ones of the packages that are compiled again, since their sources lie elsewhere or the tests give them more features.
 /// Optimising them would take most of the time, and shows nothing about installing.
-const UNOPTIMISED: [&str; 9] =
-    ["dayfly", "dayfly-engine", "dayfly-experiments", "hyper", "lapin", "rustix", "tokio", "ureq", "wasmtime"];
+const UNOPTIMISED: [&str; 10] = [
+    "dayfly",
+    "dayfly-commands",
+    "dayfly-engine",
+    "dayfly-experiments",
+    "hyper",
+    "lapin",
+    "rustix",
+    "tokio",
+    "ureq",
+    "wasmtime",
+];
 
 /// How long a write may take to reach the other replicas.
 const READ_MAX: Duration = Duration::from_secs(30);

@@ -67,8 +67,9 @@ pub fn cargo_build(workspace: &Workspace, component: &Component, profile: &str) 
 }
 
 /// Those packages; the simulation, whose virtual hours take minutes in any other profile; and what shares their dependencies.
-const PACKAGES: [&str; 9] = [
+const PACKAGES: [&str; 10] = [
     "dayfly-bucket",
+    "dayfly-commands",
     "dayfly-cost",
     "dayfly-engine",
     "dayfly-experiments",

@@ -4,12 +4,11 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::Args;
+use dayfly_commands::{Table, text};
 use dayfly_engine::amqp::{self, Flaw, Found, Inspection, Permission};
 use dayfly_engine::{AmqpConfig, BrokerError};
 use serde_json::json;
 
-use crate::client::table::Table;
-use crate::client::text;
 use crate::replica;
 use crate::settings::{Doctor, Given, Values, masked};
 

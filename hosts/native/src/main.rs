@@ -7,15 +7,12 @@ use std::io;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
+use dayfly_commands::{self as commands, Failure};
+use dayfly_experiments::{ExperimentArgs, Wrong};
 
-mod aws;
-mod client;
 mod clocks;
-mod conformance;
 mod doctor;
-mod keep;
 mod life;
-mod load;
 mod logging;
 mod manual;
 mod metrics;
@@ -28,18 +25,7 @@ mod settings;
 mod token;
 mod up;
 
-use client::Failure;
-use client::data::{DeleteArgs, GetArgs, UpdateArgs};
-use client::listing::{KeysArgs, MembersArgs};
-use client::status::StatusArgs;
-use client::trigger::TriggerArgs;
-use client::view::ViewArgs;
-use client::watch::WatchArgs;
-use conformance::ConformanceArgs;
-use dayfly_experiments::{ExperimentArgs, Wrong};
 use doctor::DoctorArgs;
-use keep::KeepArgs;
-use load::LoadArgs;
 use manual::{CompletionsArgs, ManArgs};
 use node::NodeArgs;
 use precompile::PrecompileArgs;
@@ -102,24 +88,24 @@ struct Program {
 enum Command {
     Up(Box<UpArgs>),
     Node(Box<NodeArgs>),
-    Keep(Box<KeepArgs>),
-    Get(GetArgs),
-    Update(UpdateArgs),
-    Delete(DeleteArgs),
-    Watch(WatchArgs),
-    Keys(KeysArgs),
-    View(ViewArgs),
-    Trigger(TriggerArgs),
-    Members(MembersArgs),
-    Status(StatusArgs),
-    Load(LoadArgs),
+    Keep(Box<commands::KeepArgs>),
+    Get(commands::GetArgs),
+    Update(commands::UpdateArgs),
+    Delete(commands::DeleteArgs),
+    Watch(commands::WatchArgs),
+    Keys(commands::KeysArgs),
+    View(commands::ViewArgs),
+    Trigger(commands::TriggerArgs),
+    Members(commands::MembersArgs),
+    Status(commands::StatusArgs),
+    Load(commands::LoadArgs),
     Token(Box<TokenArgs>),
     Config(Box<ConfigArgs>),
     Doctor(Box<DoctorArgs>),
     Purge(Box<PurgeArgs>),
     Precompile(PrecompileArgs),
     Experiment(ExperimentArgs),
-    Conformance(ConformanceArgs),
+    Conformance(commands::ConformanceArgs),
     Completions(CompletionsArgs),
     Man(ManArgs),
 }
@@ -129,26 +115,26 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Up(args) => up::run(*args)?,
         Command::Node(args) => node::run(&args)?,
-        Command::Keep(args) => keep::run(&args)?,
-        Command::Get(args) => client::data::get(&args)?,
-        Command::Update(args) => client::data::update(&args)?,
-        Command::Delete(args) => client::data::delete(&args)?,
-        Command::Watch(args) => client::watch::watch(&args)?,
-        Command::Keys(args) => client::listing::keys(&args)?,
-        Command::View(args) => client::view::run(&args)?,
-        Command::Trigger(args) => client::trigger::run(&args)?,
-        Command::Members(args) => client::listing::members(&args)?,
-        Command::Status(args) => client::status::status(&args)?,
+        Command::Keep(args) => commands::keep(&args)?,
+        Command::Get(args) => commands::get(&args)?,
+        Command::Update(args) => commands::update(&args)?,
+        Command::Delete(args) => commands::delete(&args)?,
+        Command::Watch(args) => commands::watch(&args)?,
+        Command::Keys(args) => commands::keys(&args)?,
+        Command::View(args) => commands::view(&args)?,
+        Command::Trigger(args) => commands::trigger(&args)?,
+        Command::Members(args) => commands::members(&args)?,
+        Command::Status(args) => commands::status(&args)?,
         Command::Precompile(args) => precompile::run(&args)?,
         Command::Token(args) => token::run(&args)?,
         Command::Config(args) => settings::config(&args)?,
         Command::Completions(args) => manual::completions(&args, Program::command())?,
         Command::Man(args) => manual::man(&args, Program::command())?,
-        Command::Load(args) => return load::run(&args),
+        Command::Load(args) => return commands::load(&args),
         Command::Doctor(args) => return doctor::run(&args),
         Command::Purge(args) => return purge::run(&args),
         Command::Experiment(args) => return dayfly_experiments::experiment(&args, COMPONENT),
-        Command::Conformance(args) => return conformance::run(&args),
+        Command::Conformance(args) => return commands::conformance(&args),
     }
     Ok(ExitCode::SUCCESS)
 }

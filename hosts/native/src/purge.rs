@@ -8,11 +8,11 @@ use anyhow::ensure;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use clap::Args;
+use dayfly_commands::{Failure, parse_url, percent_decoded, text};
 use dayfly_engine::AmqpConfig;
 use dayfly_engine::amqp::{self, Found};
 use serde_json::{Value, json};
 
-use crate::client::{Failure, path, text, url};
 use crate::replica;
 use crate::settings::{Given, Purge, Values, masked};
 
@@ -152,7 +152,7 @@ struct Management {
 impl Management {
     fn new(url: &str, config: &AmqpConfig) -> Result<Self, Failure> {
         let wrong = || Failure::Usage("--management must be http://USER:PASSWORD@HOST:PORT".to_owned());
-        url::parse(url).map_err(|_| wrong())?;
+        parse_url(url).map_err(|_| wrong())?;
         let rest = url.strip_prefix("http://").ok_or_else(wrong)?;
         let (own, host) = rest.rsplit_once('@').map_or((None, rest), |(who, host)| (Some(who), host));
         let host = host.trim_end_matches('/');
@@ -163,7 +163,7 @@ impl Management {
         let broker = broker.split('?').next().unwrap_or_default();
         let (authority, vhost) = broker.split_once('/').unwrap_or((broker, ""));
         let who = own.or_else(|| authority.rsplit_once('@').map(|(who, _)| who)).unwrap_or("guest:guest");
-        let decoded = path::decoded(who).ok_or_else(wrong)?;
+        let decoded = percent_decoded(who).ok_or_else(wrong)?;
         Ok(Self {
             base: format!("http://{host}"),
             authorization: format!("Basic {}", BASE64_STANDARD.encode(decoded)),

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use dayfly_bucket::Bucket;
+use dayfly_commands::Failure;
 use dayfly_engine::amqp::QueueType;
 use dayfly_engine::contract::Config;
 use dayfly_engine::{
@@ -18,7 +19,6 @@ use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
 use crate::COMPONENT;
-use crate::client::Failure;
 use crate::settings::table::{
     ALLOW_HOST, ALLOW_ORIGIN, AWAKE_SECONDS, BROKER, BURST_MS, CA_FILE, CLUSTER, CLUSTER_KEYS, COMBINE_ABOVE,
     COMBINE_MS, CONFIRM, DATA, FRAME_KIB, HOLD_FOLDING, INBOX_MIB, LISTEN, LOG, LOG_MIB, QUEUE_TYPE, REPAIR_KIB,

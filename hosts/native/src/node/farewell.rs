@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use dayfly_commands::text::counted;
 use dayfly_engine::{LEAVE_PATIENCE, Replica, Report};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::end_failure;
-use crate::client::text::counted;
 use crate::metrics;
 
 /// After so long, and then every so often, the log says how far it is.

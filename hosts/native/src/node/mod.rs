@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
+use dayfly_commands::Failure;
 use dayfly_engine::{
     BrokerError, Confirm, DirectoryVault, Ended, Gate, Lease, Replica, ReplicaOptions, Runtime, SystemWorld, Vault,
 };
@@ -14,7 +15,6 @@ use serde_json::json;
 use tokio::sync::watch;
 use tracing::level_filters::LevelFilter;
 
-use crate::client::Failure;
 use crate::serve::signals::Signals;
 use crate::serve::{Connections, Sender, Server, connection};
 use crate::settings::table::{CLUSTER, DATA, KEEP, NAME, QUEUE, REGION, ZONE};

@@ -210,7 +210,7 @@ async fn wake_one<H: House>(house: &H, name: Option<&str>, body: &[u8]) -> Resul
 fn log(parts: &Parts, id: &HeaderValue, response: &Response<Body>, began: Instant) {
     let status = response.status().as_u16();
     let text = |value: &HeaderValue| value.to_str().unwrap_or_default().to_owned();
-    let path = || crate::client::text::excerpt(parts.uri.path(), LOGGED_PATH_CHARS);
+    let path = || dayfly_commands::text::excerpt(parts.uri.path(), LOGGED_PATH_CHARS);
     let replica = || response.headers().get("dayfly-replica").map(text).unwrap_or_default();
     let ms = || began.elapsed().as_millis() as u64;
     // Whoever probes asks all the time, and is answered.

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use dayfly_commands::Failure;
 use toml::de::{DeTable, DeValue};
 
 use super::kind::Kind;
 use super::table::{self, Setting};
 use super::values::Origin;
-use crate::client::Failure;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// How alike a known key must be to an unknown one to be suggested, from 0 to 1.

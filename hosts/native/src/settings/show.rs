@@ -3,14 +3,13 @@
 use std::io::{self, Write};
 
 use clap::Args;
+use dayfly_commands::{Table, text};
 use serde_json::json;
 
 use super::given::{Any, Given};
 use super::masked;
 use super::table::{self, Default};
 use super::values::Values;
-use crate::client::table::Table;
-use crate::client::text;
 
 const HELP: &str = "\
 A flag counts before an environment variable, a variable before the file, the file before the default. The file is that

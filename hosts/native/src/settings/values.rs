@@ -5,13 +5,13 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use dayfly_commands::Failure;
 use dayfly_engine::Secret;
 
 use super::file;
 use super::given::{Given, Scope};
 use super::kind::Value;
 use super::table::{self, Default, Setting};
-use crate::client::Failure;
 
 const USUAL_FILE: &str = "dayfly.toml";
 

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dayfly_commands::text::counted;
 use dayfly_engine::{Chance, Ended, Phase, Replica, Report};
 use tokio::task::JoinSet;
 
 use super::platform::{LocalPlatform, State};
 use super::slot::{Slot, Verdict};
-use crate::client::text::counted;
 use crate::metrics::Status;
 
 const LOOK: Duration = Duration::from_millis(50);

@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use clap::Args;
+use dayfly_commands::Failure;
 use dayfly_engine::{Gate, Runtime, SystemWorld, World};
 use serde_json::json;
 use tokio::sync::watch;
@@ -30,7 +31,6 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tracing::level_filters::LevelFilter;
 
-use crate::client::Failure;
 use crate::serve::signals::Signals;
 use crate::serve::{Connections, Server, connection};
 use crate::settings::table::{CLUSTER, EPHEMERAL, REGIONS, REPLICAS_NUMBER, SEED};

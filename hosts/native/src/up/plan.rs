@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use dayfly_commands::Failure;
 use dayfly_engine::{Lease, Limits, ReplicaOptions, SystemWorld, World};
 
-use crate::client::Failure;
 use crate::replica::{self, Brokerage};
 use crate::settings::Values;
 use crate::settings::table::{

@@ -5,13 +5,13 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dayfly_commands::text::grouped;
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::census::Census;
 use super::platform::LocalPlatform;
-use crate::client::text::grouped;
 use crate::metrics::Status;
 
 const EVERY: Duration = Duration::from_secs(1);

@@ -24,6 +24,7 @@ use dayfly_conformance::player::play;
 use dayfly_conformance::scenario::Scenario;
 use dayfly_conformance::shipped::scenarios;
 use dayfly_conformance::stage::Runner;
+use dayfly_engine::amqp::masked;
 use dayfly_engine::{SystemWorld, World};
 use serde_json::Value;
 
@@ -33,7 +34,6 @@ use self::report::{Case, Outcome, Report};
 use crate::client::server::Silence;
 use crate::client::{Failure, url};
 use crate::keep::target::Target;
-use crate::settings::masked;
 
 const HELP: &str = "\
 The scenarios are those of the project's own suite. Those that need a hold over replicas or broker (a kill, a freeze, lost
@@ -89,6 +89,7 @@ pub struct ConformanceArgs {
     access: crate::client::access::AccessArgs,
 }
 
+/// Runs `dayfly conformance`.
 pub fn run(args: &ConformanceArgs) -> anyhow::Result<ExitCode> {
     let shown = masked(&args.url);
     let (_, base) = url::parse(&args.url).map_err(|why| Failure::Usage(format!("--url {shown}: {why}")))?;

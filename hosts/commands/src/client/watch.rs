@@ -71,6 +71,7 @@ struct Keyed<'a> {
     value: Exact<'a>,
 }
 
+/// Runs `dayfly watch`.
 pub fn watch(args: &WatchArgs) -> anyhow::Result<()> {
     let path = match (&args.type_name, &args.key) {
         (Some(type_name), Some(key)) => path::data(type_name, key),

@@ -102,6 +102,7 @@ pub struct ListArgs {
 /// An object whose values are the text that came: no number in them is rounded.
 type Row = BTreeMap<String, Box<RawValue>>;
 
+/// Runs `dayfly keys`.
 pub fn keys(args: &KeysArgs) -> anyhow::Result<()> {
     let (list, member) = if args.values { ("/v1/data", "values") } else { ("/v1/keys", "keys") };
     let path = |from: Option<String>, left: u64| {
@@ -125,6 +126,7 @@ pub fn keys(args: &KeysArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Runs `dayfly members`.
 pub fn members(args: &MembersArgs) -> anyhow::Result<()> {
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
     let path = |from, _| path::with_query("/v1/members", &[("after", from)]);

@@ -4,13 +4,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use dayfly_bucket::Credentials;
+use dayfly_caller::sign_for_lambda;
 use dayfly_engine::Secret;
 use ureq::http::request::Builder;
 use ureq::http::{HeaderName, HeaderValue, Request, Uri};
 use ureq::tls::{PemItem, RootCerts, TlsConfig, TlsProvider, parse_pem};
 
 use super::Failure;
-use crate::aws::{Credentials, sign_for_lambda};
 
 #[derive(Clone, Debug, Args)]
 pub struct AccessArgs {

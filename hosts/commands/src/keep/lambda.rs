@@ -1,11 +1,12 @@
 //! The Invoke API of AWS Lambda.
 
+use dayfly_bucket::Credentials;
+use dayfly_caller::sign_for_lambda;
 use serde_json::{Value, json};
 use ureq::Agent;
 use ureq::http::Request;
 
 use super::answer::{Answer, Kind, Trouble, header, read_body, retry_after};
-use crate::aws::{Credentials, sign_for_lambda};
 use crate::client::text::excerpt;
 
 const SAID_CHARS: usize = 300;

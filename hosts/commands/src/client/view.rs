@@ -54,6 +54,7 @@ enum Command {
     Delete(RemoveArgs),
 }
 
+/// Runs `dayfly view`.
 pub fn run(args: &ViewArgs) -> anyhow::Result<()> {
     match &args.command {
         Command::Define(args) => definition::define(KIND, args),

@@ -58,6 +58,7 @@ enum Command {
     Delete(RemoveArgs),
 }
 
+/// Runs `dayfly trigger`.
 pub fn run(args: &TriggerArgs) -> anyhow::Result<()> {
     match &args.command {
         Command::Define(args) => definition::define(KIND, args),

@@ -218,6 +218,7 @@ impl WriteArgs {
     }
 }
 
+/// Runs `dayfly get`.
 pub fn get(args: &GetArgs) -> anyhow::Result<()> {
     read(&args.key.path(), &args.read)
 }
@@ -242,6 +243,7 @@ pub fn read(path: &str, args: &ReadArgs) -> anyhow::Result<()> {
     print(&answer, args.print.json, None)
 }
 
+/// Runs `dayfly update`.
 pub fn update(args: &UpdateArgs) -> anyhow::Result<()> {
     let server = Server::new(&args.write.ask.cluster)?;
     let operation = operation::parse(&args.key.type_name, &args.operation, args.text).map_err(Failure::Usage)?;
@@ -256,6 +258,7 @@ pub fn update(args: &UpdateArgs) -> anyhow::Result<()> {
     print(&answer, args.write.print.json, token.as_deref())
 }
 
+/// Runs `dayfly delete`.
 pub fn delete(args: &DeleteArgs) -> anyhow::Result<()> {
     let done = serde_json::json!({"key": args.key.key, "type": args.key.type_name, "deleted": true});
     args.write.change("DELETE", &args.key.path(), None, &done)

@@ -140,6 +140,7 @@ impl LoadArgs {
     }
 }
 
+/// Runs `dayfly load`.
 pub fn run(args: &LoadArgs) -> anyhow::Result<ExitCode> {
     let is_range = args.to_line.is_none_or(|to_line| to_line >= args.from_line);
     ensure!(is_range, Failure::Usage("--to-line is before --from-line".to_owned()));

@@ -8,14 +8,17 @@ pub struct Table<const N: usize> {
 }
 
 impl<const N: usize> Table<N> {
+    /// With a first row of titles.
     pub fn titled(titles: [&str; N]) -> Self {
         Self { rows: vec![titles.map(str::to_owned)] }
     }
 
+    /// Without titles.
     pub fn bare() -> Self {
         Self { rows: Vec::new() }
     }
 
+    /// Adds a row.
     pub fn push(&mut self, row: [String; N]) {
         self.rows.push(row);
     }

@@ -143,6 +143,7 @@ pub struct KeepArgs {
     access: AccessArgs,
 }
 
+/// Runs `dayfly keep`.
 pub fn run(args: &KeepArgs) -> anyhow::Result<()> {
     check(args)?;
     let policy = Policy { awake: Duration::from_secs(args.seconds), overlap_min: args.overlap };

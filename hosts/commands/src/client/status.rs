@@ -33,6 +33,7 @@ pub struct StatusArgs {
     ask: AskArgs,
 }
 
+/// Runs `dayfly status`.
 pub fn status(args: &StatusArgs) -> anyhow::Result<()> {
     let server = Server::new(&args.ask.cluster)?;
     let answer = server.read("/v1/status", args.ask.after.as_deref())?;

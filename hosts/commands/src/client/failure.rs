@@ -6,6 +6,8 @@ use dayfly_engine::BrokerError;
 
 use super::refusal::Refusal;
 
+/// An error whose exit code is promised to scripts.
+#[expect(missing_docs, reason = "`url` and `reason` need no words")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
     /// The arguments make no sense; nothing was sent.
@@ -35,6 +37,7 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// As `dayfly --help` lists them.
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Refused(Refusal { code: Some(code), .. })
@@ -50,6 +53,7 @@ impl Failure {
         }
     }
 
+    /// For a command that could not go on because of the broker.
     pub fn of_broker(error: &BrokerError) -> Self {
         let text = error.to_string();
         match error {

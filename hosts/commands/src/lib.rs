@@ -1,0 +1,23 @@
+//! The commands of the program `dayfly` that only ask a cluster over HTTP, wherever it runs.
+//!
+//! Each is a struct of arguments and a function. The program's other commands share [`Failure`] and the ways to print.
+
+mod client;
+mod conformance;
+mod keep;
+mod load;
+
+pub use client::arguments::duration;
+pub use client::data::{DeleteArgs, GetArgs, UpdateArgs, delete, get, update};
+pub use client::listing::{KeysArgs, MembersArgs, keys, members};
+pub use client::path::decoded as percent_decoded;
+pub use client::status::{StatusArgs, status};
+pub use client::table::Table;
+pub use client::trigger::{TriggerArgs, run as trigger};
+pub use client::url::parse as parse_url;
+pub use client::view::{ViewArgs, run as view};
+pub use client::watch::{WatchArgs, watch};
+pub use client::{Failure, text};
+pub use conformance::{ConformanceArgs, run as conformance};
+pub use keep::{KeepArgs, run as keep};
+pub use load::{LoadArgs, run as load};
