@@ -409,7 +409,7 @@ impl Drive {
     /// Carries out all that there is to do.
     async fn carry_out(&mut self) -> Result<(), End> {
         while let Some(task) = self.driver.next(self.clock.now()) {
-            self.act();
+            let has_answered = self.act();
             match task {
                 Task::Wake(until_ms) => {
                     let effects = self.instance.wake(until_ms)?;
@@ -435,6 +435,10 @@ impl Drive {
                 }
                 Task::Settle(receipts) => {
                     self.counters.settled(&receipts);
+                    if has_answered && self.driver.unanswered() == 0 {
+                        // Where sockets share this thread, the answers go out first. Nobody else waits for what follows.
+                        tokio::task::yield_now().await;
+                    }
                     let receipts: Vec<Receipt> = receipts.into_iter().map(Receipt::from).collect();
                     let effects = self.instance.settle(&receipts)?;
                     self.take(effects);
@@ -523,8 +527,11 @@ impl Drive {
         self.calls = JoinSet::new();
     }
 
-    fn act(&mut self) {
+    /// Gives whether somebody got an answer.
+    fn act(&mut self) -> bool {
+        let mut has_answered = false;
         while let Some(action) = self.driver.next_action() {
+            has_answered |= matches!(action, Action::Answer(_));
             match (action, &mut self.link) {
                 (Action::ServeAnyone(serve), Some(link)) => link.serve_anyone(serve),
                 (Action::Publish(frames), Some(link)) => {
@@ -540,6 +547,7 @@ impl Drive {
                 (Action::Unconfirmed(Waiting::Bringer(_)), _) => {}
             }
         }
+        has_answered
     }
 
     /// What was commanded has been carried out.

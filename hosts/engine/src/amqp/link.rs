@@ -41,6 +41,9 @@ const FLUSH_MAX: Duration = Duration::from_secs(1);
 /// message did, and nobody waits for them.
 const ACK_DELAY: Duration = Duration::from_millis(20);
 const ACKS_MAX: usize = 64;
+/// The broker delivers a replica's own frame before it confirms it. To be woken for that would delay the client that waits, so after a
+/// publish deliveries wait for its confirmation, for so long at most.
+const CONFIRM_FIRST_MAX: Duration = Duration::from_millis(2);
 /// Between two looks at whether the earlier one has gone.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
@@ -56,6 +59,8 @@ pub(super) struct AmqpLink {
     /// None once it is dead.
     wires: Option<Wires>,
     outcomes: Outcomes,
+    /// Until when deliveries wake nobody: see [`CONFIRM_FIRST_MAX`].
+    confirm_first_until: Option<Pin<Box<Sleep>>>,
     ledger: Ledger,
     /// Answered for, and not yet acknowledged.
     answered: Vec<u64>,
@@ -135,6 +140,7 @@ pub(super) async fn open(
         birth,
         wires: Some(Wires { publisher, seat, consume, inbox, combiner, anyone, serves_anyone }),
         outcomes: Outcomes::new(),
+        confirm_first_until: None,
         ledger: Ledger::default(),
         answered: Vec::new(),
         acknowledge_at: None,
@@ -211,9 +217,14 @@ impl AmqpLink {
         if self.acknowledge_at.as_mut().is_some_and(|at| at.as_mut().poll(cx).is_ready()) {
             self.acknowledge_answered();
         }
+        self.confirm_first_until.take_if(|until| until.as_mut().poll(cx).is_ready());
         if self.wires.is_some() {
             match self.outcomes.poll(cx) {
-                Ok(receipts) if !receipts.is_empty() => return Poll::Ready(LinkEvent::Settled(receipts)),
+                Ok(receipts) if !receipts.is_empty() => {
+                    self.confirm_first_until = None;
+                    return Poll::Ready(LinkEvent::Settled(receipts));
+                }
+                Ok(_) if self.confirm_first_until.is_some() => self.take_in(&mut Context::from_waker(Waker::noop())),
                 Ok(_) => self.take_in(cx),
                 Err(error) => self.break_by(&error, "publishing"),
             }
@@ -419,6 +430,9 @@ impl Link for AmqpLink {
     fn publish(&mut self, frames: Vec<Frame>) {
         let Some(wires) = &self.wires else { return };
         let logged = self.shared.config.log_bytes > 0;
+        if self.outcomes.is_empty() {
+            self.confirm_first_until = Some(Box::pin(sleep(CONFIRM_FIRST_MAX)));
+        }
         for frame in frames {
             self.outcomes.publish(&wires.publisher.channel, &self.shared.names, logged, frame);
         }
