@@ -7,11 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dayfly_engine::BrokerError;
-use dayfly_engine::contract::{Route, Verdict};
+use dayfly_engine::contract::{Frame, Route, Verdict};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::rig::{Cluster, one, url};
+use crate::rig::{A_WHILE, Cluster, PATIENCE, one, url};
+
+/// Silences the one connection that is to carry it.
+const STUCK: &[u8] = b"stuck on its way";
 
 /// Stands between replicas and broker. The connections made through it can be silenced: nothing comes or goes, and
 /// neither side is told.
@@ -78,7 +81,7 @@ async fn write_all(to: &mut OwnedWriteHalf, mut bytes: &[u8]) -> io::Result<()> 
 async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, silenced: Arc<AtomicBool>) {
     let mut piece = vec![0; 64 << 10];
     while let Ok(length) = read(&mut from, &mut piece).await {
-        if silenced.load(Ordering::SeqCst) {
+        if silenced.load(Ordering::SeqCst) || piece[..length].windows(STUCK.len()).any(|part| part == STUCK) {
             // Keeps both ends open.
             std::future::pending::<()>().await;
         }
@@ -116,6 +119,25 @@ async fn a_probe_finds_out_that_a_connection_is_dead() {
     let mut b = through.attach("b").await;
     assert_eq!(a.publish(one("b"), b"3").await, Verdict::Confirmed);
     assert!(b.bodies(1).await == [b"3"]);
+    direct.purge(&["a", "b"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deliveries_do_not_wait_for_a_confirmation_that_never_comes() {
+    let proxy = Proxy::start().await;
+    let direct = Cluster::new("stuck").await;
+    let through = Cluster::amid_storms("unused", |config| {
+        config.url = proxy.url();
+        config.cluster = direct.config.cluster.clone();
+    });
+    let (mut a, mut b) = (direct.attach("a").await, through.attach("b").await);
+    b.link.publish(vec![Frame { id: 1, route: Route::Everyone, body: STUCK.to_vec(), ttl_ms: None }]);
+    // In a task of its own, and given less time than it would wait: only the link may wake it.
+    let received = tokio::spawn(async move { b.bodies(1).await });
+    tokio::time::sleep(A_WHILE).await;
+    assert_eq!(a.publish(one("b"), b"1").await, Verdict::Confirmed);
+    let received = tokio::time::timeout(PATIENCE / 3, received).await.expect("the link wakes it");
+    assert_eq!(received.expect("it does not panic"), [b"1"]);
     direct.purge(&["a", "b"]).await;
 }
 
