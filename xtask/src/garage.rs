@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 
 use crate::command;
 use crate::component::Component;
+use crate::conda;
 use crate::program;
 use crate::rabbitmq::RabbitMq;
 use crate::workspace::Workspace;
@@ -18,7 +18,6 @@ const VARIABLE: &str = "DAYFLY_TEST_GARAGE";
 pub const TESTS: &str = "bucket";
 /// Of conda-forge, 11 MB. Debian 12 has none.
 const PACKAGE: &str = "garage=2.2.0";
-const DOWNLOAD_LIMIT: Duration = Duration::from_secs(300);
 
 /// Tells a command's tests where it is. Whether it could be had.
 pub fn announce_to(workspace: &Workspace, command: &mut Command) -> Result<bool> {
@@ -26,27 +25,8 @@ pub fn announce_to(workspace: &Workspace, command: &mut Command) -> Result<bool>
 }
 
 fn find_or_install(workspace: &Workspace) -> Result<Option<PathBuf>> {
-    let program = workspace.target.join("tools/garage/bin/garage");
-    if !program.exists() {
-        if !command::is_installed("micromamba") {
-            return Ok(command::find("garage"));
-        }
-        eprintln!("xtask: installing {PACKAGE} from conda-forge");
-        let mut create = Command::new("micromamba");
-        create.args([
-            "create",
-            "--quiet",
-            "--yes",
-            "--override-channels",
-            "--channel",
-            "conda-forge",
-            PACKAGE,
-            "--prefix",
-        ]);
-        command::run_within(create.arg(workspace.cleared("tools/garage")?), DOWNLOAD_LIMIT)
-            .with_context(|| format!("{PACKAGE} cannot be had from conda-forge"))?;
-    }
-    Ok(Some(program))
+    let prefix = conda::find_or_install(workspace, PACKAGE)?;
+    Ok(prefix.map(|prefix| prefix.join("bin/garage")).or_else(|| command::find("garage")))
 }
 
 /// Runs the tests against it, and no others.

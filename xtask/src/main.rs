@@ -3,9 +3,11 @@
 
 mod artifact;
 mod bench;
+mod broker_tests;
 mod clients;
 mod command;
 mod component;
+mod conda;
 mod debian;
 mod diff;
 mod earlier;
@@ -107,6 +109,8 @@ enum Task {
         /// Only tests whose name contains this.
         filter: Option<String>,
     },
+    /// Run only the tests that exercise RabbitMQ, on the system's release or on the current one.
+    TestBroker(broker_tests::BrokerTestArgs),
     /// Build the program, with the component inside, at target/release/dayfly.
     Build,
     /// Build the replica component at target/component/dayfly-replica.wasm, the bytes that every host runs.
@@ -227,6 +231,7 @@ fn run(Arguments { toolchain, task }: Arguments) -> Result<ExitCode> {
         }
         Task::TestClients { suites, program } => clients::test(&workspace, toolchain, &program, &suites)?,
         Task::TestBucket { filter } => garage::test(&workspace, &build_component()?, filter.as_deref())?,
+        Task::TestBroker(arguments) => arguments.run(&workspace, &build_component()?)?,
         Task::TestPackages(program) => packages::test(&workspace, &program.find_or_build(&workspace, toolchain)?)?,
         Task::Package { other: None, program } => {
             packages::make(&workspace, &program.find_or_build(&workspace, toolchain)?)?;

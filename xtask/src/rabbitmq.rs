@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::command;
+use crate::conda;
 use crate::debian;
 use crate::port::free_port;
 use crate::workspace::Workspace;
@@ -47,8 +48,35 @@ const START_LIMIT: Duration = Duration::from_secs(120);
 /// How many nodes a broker has of which one may stop.
 const NODES: u16 = 3;
 
+/// The current release, from conda-forge.
+const CURRENT_PACKAGE: &str = "rabbitmq-server=4.2";
+
+/// An installed RabbitMQ.
+#[derive(Clone)]
+pub struct Installation {
+    /// The directory with `rabbitmq-server` and `rabbitmqctl`.
+    scripts: PathBuf,
+    /// The directory with `erl` and `epmd`, if they are not those on the PATH.
+    erlang: Option<PathBuf>,
+}
+
+impl Installation {
+    /// The system's RabbitMQ. On Debian 12 that is 3.10, the oldest supported release.
+    pub fn system() -> Result<Self> {
+        let scripts = debian::find_or_install("RabbitMQ", PACKAGES, debian::install_servers, find)?;
+        Ok(Self { scripts, erlang: None })
+    }
+
+    /// The current release, or `None` if it is not installed and micromamba is not on the PATH.
+    pub fn current(workspace: &Workspace) -> Result<Option<Self>> {
+        let prefix = conda::find_or_install(workspace, CURRENT_PACKAGE)?;
+        Ok(prefix.map(|prefix| Self { scripts: prefix.join("lib/rabbitmq/sbin"), erlang: Some(prefix.join("bin")) }))
+    }
+}
+
 /// What the nodes of one broker have in common.
 struct Company {
+    installation: Installation,
     /// Where the cookie stands.
     home: PathBuf,
     /// Where the name service listens.
@@ -63,13 +91,17 @@ pub struct Nodes(Vec<RabbitMq>);
 impl Nodes {
     /// Starts a broker of three nodes as [`RabbitMq::start_anew`] does.
     pub fn start_for_tests(workspace: &Workspace) -> Result<Self> {
-        let folder = workspace.cleared("rabbitmq-nodes")?;
-        let ports = (0..NODES).map(|_| free_port()).collect::<io::Result<Vec<_>>>()?;
-        Self::start(&folder, &ports)
+        Self::start_from(Installation::system()?, &workspace.cleared("rabbitmq-nodes")?)
     }
 
-    fn start(folder: &Path, ports: &[u16]) -> Result<Self> {
-        let company = Company { home: folder.to_owned(), name_port: free_port()?, first: ports[0] };
+    /// Starts a broker of three nodes from this installation, on free ports, in an empty directory.
+    pub fn start_from(installation: Installation, folder: &Path) -> Result<Self> {
+        let ports = (0..NODES).map(|_| free_port()).collect::<io::Result<Vec<_>>>()?;
+        Self::start(installation, folder, &ports)
+    }
+
+    fn start(installation: Installation, folder: &Path, ports: &[u16]) -> Result<Self> {
+        let company = Company { installation, home: folder.to_owned(), name_port: free_port()?, first: ports[0] };
         // One alone has the folder for itself.
         let folder = |port: &u16| if ports.len() == 1 { folder.to_owned() } else { folder.join(port.to_string()) };
         let nodes = ports.iter().map(|port| RabbitMq::start(folder(port), *port, &company));
@@ -88,7 +120,7 @@ impl Nodes {
             true => workspace.cleared(format!("rabbitmq-{port}-nodes"))?,
             false => workspace.target.join(format!("rabbitmq-{port}")),
         };
-        let mut nodes = Self::start(&folder, &ports)?;
+        let mut nodes = Self::start(Installation::system()?, &folder, &ports)?;
         if let [server] = &nodes.0[..] {
             println!("RabbitMQ runs at {}, and keeps its data in {}", server.url(), workspace.shown(&server.folder));
             println!("rabbitmqctl for it: {}. Ctrl-C ends it.", workspace.shown(&server.control()));
@@ -134,8 +166,12 @@ impl RabbitMq {
 
     /// Starts one without data of before, in this folder of `target`; or says what to install, or why it did not start.
     pub fn start_anew(workspace: &Workspace, folder: &str) -> Result<Self> {
-        let (home, first) = (workspace.cleared(folder)?, free_port()?);
-        Self::start(home.clone(), first, &Company { home, name_port: free_port()?, first })
+        Self::start_from(Installation::system()?, &workspace.cleared(folder)?)
+    }
+
+    /// Starts one from this installation, on a free port, in an empty directory.
+    pub fn start_from(installation: Installation, folder: &Path) -> Result<Self> {
+        Ok(Nodes::start(installation, folder, &[free_port()?])?.0.remove(0))
     }
 
     /// Has it live as long as what this command runs, by which this process may be replaced: that keeps open what the
@@ -165,7 +201,7 @@ impl RabbitMq {
     }
 
     fn start(folder: PathBuf, port: u16, company: &Company) -> Result<Self> {
-        let scripts = debian::find_or_install("RabbitMQ", PACKAGES, debian::install_servers, find)?;
+        let Installation { scripts, erlang } = &company.installation;
         fs::create_dir_all(&folder)?;
         let tls_port = free_port()?;
         certify(&folder.join("tls"))?;
@@ -174,10 +210,11 @@ impl RabbitMq {
         fs::write(folder.join("rabbitmq.conf"), configuration(&shown, port, tls_port, company.first))?;
         // None: the management plugin costs a second of start and 60 MB.
         fs::write(folder.join("enabled_plugins"), "[].\n")?;
-        fs::write(
-            folder.join("environment"),
-            environment(&shown, &text(&company.home)?, port, company.name_port, free_port()?),
-        )?;
+        let mut exports = environment(&shown, &text(&company.home)?, port, company.name_port, free_port()?);
+        if let Some(erlang) = erlang {
+            exports += &format!("export PATH='{}':\"$PATH\"\n", text(erlang)?);
+        }
+        fs::write(folder.join("environment"), exports)?;
         let (server, control) = (text(&scripts.join("rabbitmq-server"))?, text(&scripts.join("rabbitmqctl"))?);
         // It is there once the server has started.
         let started = folder.join("started");
@@ -311,9 +348,12 @@ fn configuration(folder: &str, port: u16, tls_port: u16, first: u16) -> String {
     let joins = if first == port {
         String::new()
     } else {
-        let first = node_name(first);
+        // From 3.13 on, a node ignores a list that does not include itself.
+        let (first, own) = (node_name(first), node_name(port));
         format!(
-            "cluster_formation.peer_discovery_backend = classic_config\ncluster_formation.classic_config.nodes.1 = {first}\n"
+            "cluster_formation.peer_discovery_backend = classic_config\n\
+             cluster_formation.classic_config.nodes.1 = {first}\n\
+             cluster_formation.classic_config.nodes.2 = {own}\n"
         )
     };
     format!(

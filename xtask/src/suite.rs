@@ -10,6 +10,7 @@ use anyhow::{Result, anyhow, ensure};
 use clap::Args;
 
 use crate::artifact::{self, Artifact};
+use crate::broker_tests::{self, VERSION_DEPENDENT};
 use crate::command;
 use crate::component::{Component, machine_paths};
 use crate::earlier::{self, Earlier};
@@ -21,7 +22,7 @@ use crate::lint;
 use crate::local::LocalCluster;
 use crate::matrix::{self, Matrix};
 use crate::program::{self, Program};
-use crate::rabbitmq::{Nodes, RabbitMq};
+use crate::rabbitmq::{Installation, Nodes, RabbitMq};
 use crate::spin::{self, Application};
 use crate::tally::{LineCounter, Tally};
 use crate::templates;
@@ -225,6 +226,18 @@ impl<'a> Suite<'a> {
                 suite.test_over_brokers(programs, common, platforms.as_ref(), &brokers)
             });
             tested.and(linted.map_or(Ok(()), |linted| self.step("lints", |_| joined(linted))))
+        })?;
+        drop((brokers, nodes));
+        if !self.all {
+            return Ok(());
+        }
+        self.step("tests on the current RabbitMQ", |suite| {
+            let Some(current) = Installation::current(workspace)? else {
+                println!("-- skipped: it needs micromamba on the PATH");
+                suite.tally.ignored += 1;
+                return Ok(());
+            };
+            broker_tests::run_on(current, workspace, &component, &VERSION_DEPENDENT, |test| suite.tests(test))
         })
     }
 

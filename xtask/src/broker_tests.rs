@@ -1,0 +1,62 @@
+//! Runs the tests of both AMQP clients on a chosen RabbitMQ release.
+
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use clap::Args;
+
+use crate::command;
+use crate::component::Component;
+use crate::program;
+use crate::rabbitmq::{Installation, Nodes, RabbitMq};
+use crate::workspace::Workspace;
+
+/// Selects the tests that `cargo xtask test --all` repeats on the current release: those of queue
+/// declarations and of the doctor, where RabbitMQ 3 and 4 differ.
+pub const VERSION_DEPENDENT: [&str; 3] = ["quorum", "doctor", "keep_their_type"];
+
+/// The arguments of `cargo xtask test-broker`.
+#[derive(Args)]
+pub struct BrokerTestArgs {
+    /// Use the current RabbitMQ, installed from conda-forge, instead of the system's.
+    #[arg(long)]
+    current: bool,
+    /// Only tests whose name contains one of these.
+    filters: Vec<String>,
+}
+
+impl BrokerTestArgs {
+    /// Builds the program and runs the selected tests.
+    pub fn run(&self, workspace: &Workspace, component: &Component) -> Result<()> {
+        let installation = match self.current {
+            true => Installation::current(workspace)?.context("--current needs micromamba on the PATH")?,
+            false => Installation::system()?,
+        };
+        program::Program::build(workspace, component)?;
+        let filters: Vec<&str> = self.filters.iter().map(String::as_str).collect();
+        run_on(installation, workspace, component, &filters, command::run)
+    }
+}
+
+/// Starts a single broker and one of three nodes, and passes each `cargo test` command to `run`.
+pub fn run_on(
+    installation: Installation,
+    workspace: &Workspace,
+    component: &Component,
+    filters: &[&str],
+    mut run: impl FnMut(&mut Command) -> Result<()>,
+) -> Result<()> {
+    let broker = RabbitMq::start_from(installation.clone(), &workspace.cleared("rabbitmq-broker-tests")?)?;
+    let nodes = Nodes::start_from(installation, &workspace.cleared("rabbitmq-broker-tests-nodes")?)?;
+    let mut native = program::cargo_on_hosts(workspace, component, "test");
+    native.args(["--release", "--test", "amqp", "--test", "rabbitmq"]);
+    let mut spin = workspace.cargo();
+    spin.args(["test", "--package", "dayfly-spin", "--test", "session"]);
+    let outcomes = [native, spin].map(|mut test| {
+        broker.announce_to(&mut test);
+        nodes.announce_to(&mut test)?;
+        // These tests mostly wait, so more of them run at once than there may be cores.
+        run(test.args(["--no-fail-fast", "--", "--test-threads", "4"]).args(filters))
+    });
+    outcomes.into_iter().collect()
+}
