@@ -178,11 +178,8 @@ impl Cluster<'_> {
         }
         let (now, retention) = (self.time(), Duration::from_millis(self.plan.config.retention_ms));
         let node = &mut self.nodes[id.0];
-        if std::mem::take(&mut node.is_detached)
-            && self.plan.is_faithful
-            && let Some(replica) = node.life.replica()
-        {
-            replica.reconnected();
+        if std::mem::take(&mut node.is_detached) && self.plan.is_faithful {
+            node.life.reconnected();
         }
         self.owners.insert(node.name.clone(), id);
         self.broker.attach(&node.name, retention, now);

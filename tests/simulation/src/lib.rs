@@ -6,6 +6,9 @@
 //! know of it, and is asked after each call whether the replica agrees; `types.rs` says in plain words what an operation
 //! does and what a key reads as; `finish.rs` ends the faults and judges what is left.
 //!
+//! [`features`] runs a second workload on the same cluster, with all features at once, and checks it
+//! against a model that sees only requests and responses.
+//!
 //! # What is checked
 //!
 //! *Throughout*: no call panics; every frame keeps the bounds, decodes, and encodes to the same bytes; every chunk tells
@@ -25,6 +28,7 @@ pub mod client;
 pub mod cluster;
 mod delivery;
 pub mod drawn;
+pub mod features;
 pub mod finish;
 pub mod history;
 pub mod life;

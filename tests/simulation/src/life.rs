@@ -51,6 +51,13 @@ pub trait Life {
     /// `folding.hold`.
     fn hold_folding(&mut self) -> Result<()>;
 
+    /// Reports a new connection to the broker, if the instance supports that.
+    fn reconnected(&mut self) {
+        if let Some(replica) = self.replica() {
+            replica.reconnected();
+        }
+    }
+
     /// The replica's state, where there is a way to look into it.
     fn store(&self) -> Option<&Store> {
         None

@@ -4,6 +4,7 @@ mod bootstrap;
 mod clocks;
 mod combining;
 mod costs;
+mod features;
 mod folding;
 mod lives;
 mod log;

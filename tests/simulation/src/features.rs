@@ -1,0 +1,25 @@
+//! All features at once, checked against a reference model of `docs/guarantees.md`.
+//!
+//! One seed decides a few keys of any type, the writes to them (with TTLs, retries and deletions),
+//! and the faults. The model sees only requests, responses and the injected faults. It cannot know
+//! exactly which writes a replica has, so it tracks those that the replica must have and those that
+//! it may have (`knowledge`). From these it derives whether each write must, may or must not show
+//! in a read (`item`, `expiry`), and compares that with the value (`reading`). Every write has a
+//! value of its own, so a read reveals which writes it contains.
+//!
+//! Acknowledged writes always survive here: a replica is stopped only if another has its state.
+
+mod access;
+mod checks;
+mod expiry;
+mod faults;
+mod item;
+mod key;
+mod knowledge;
+mod reading;
+mod report;
+mod scenario;
+mod writes;
+
+pub use report::{Report, Rule, Situation};
+pub use scenario::run_seeds;

@@ -1,0 +1,34 @@
+//! Requests with access tokens, passed through the gate as a host does.
+
+use anyhow::{Result, anyhow};
+use dayfly_core::api::Gate;
+use dayfly_core::http::{Request, Response};
+use dayfly_core::time::Timestamp;
+use dayfly_keys::TokenKeys;
+use serde_json::Value;
+
+use super::scenario::Scenario;
+use crate::node::NodeId;
+
+const TOKEN_KEYS: &str = "a:hs256:made-up-secret-for-the-simulation-0123";
+/// Tokens with the rights `read` and `write` for the subjects `anna` and `bert`.
+const TOKENS: [&str; 2] = [
+    "eyJhbGciOiJIUzI1NiJ9.\
+     eyJleHAiOjQwMDAwMDAwMDAsInN1YiI6ImFubmEiLCJkYXlmbHkiOlt7Im1heSI6WyJyZWFkIiwid3JpdGUiXX1dfQ.\
+     RfHDJH_5XFjt-9s3zsasov_5WCtKHOBNHf1ZNwuvffc",
+    "eyJhbGciOiJIUzI1NiJ9.\
+     eyJleHAiOjQwMDAwMDAwMDAsInN1YiI6ImJlcnQiLCJkYXlmbHkiOlt7Im1heSI6WyJyZWFkIiwid3JpdGUiXX1dfQ.\
+     8h0cU9LTXw6CxCBmePne3GAcqwS0yQxx-ZtRC1vhe4s",
+];
+
+impl Scenario<'_> {
+    /// Sends a request with the access token of the first or second subject.
+    pub fn send_as(&mut self, node: NodeId, subject: usize, mut request: Request) -> Result<(Response, Value)> {
+        request.headers.push(("authorization".into(), format!("Bearer {}", TOKENS[subject])));
+        let keys = TokenKeys::parse(TOKEN_KEYS).map_err(|error| anyhow!(error))?;
+        let mut gate = Gate::new(self.cluster.plan.config.cluster.clone(), keys);
+        let pass = gate.check(request.clone(), Timestamp(self.clock(node)));
+        request.query = pass.map_err(|response| anyhow!("an access token is rejected with {}", response.status))?.query;
+        self.send(node, &request)
+    }
+}

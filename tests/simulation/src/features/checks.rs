@@ -1,0 +1,242 @@
+//! Reads of keys, listings, views and triggers, and their comparison with the model.
+
+use anyhow::{Result, ensure};
+use dayfly_core::cell::DataType;
+use serde_json::{Value, json};
+
+use super::item::NEVER;
+use super::knowledge::EventSet;
+use super::reading::RADIX;
+use super::report::{Rule, Situation};
+use super::scenario::{LEVEL, Scenario};
+use super::writes::{Observation, json_request};
+use crate::client::{get_request, header};
+use crate::node::NodeId;
+
+/// A trigger that increments the `gcounter` of its own name.
+#[derive(Clone, Debug)]
+pub struct Trigger {
+    name: String,
+    /// The level that it waits for. `None` if it waits for a value that has expired.
+    bound: Option<i64>,
+}
+
+fn rows(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// Sorts rows as a view does.
+fn sorted(rows: impl Iterator<Item = Value>) -> Value {
+    let mut rows: Vec<Value> = rows.collect();
+    rows.sort_by_cached_key(Value::to_string);
+    rows.into()
+}
+
+impl Scenario<'_> {
+    pub fn read_key(&mut self, node: NodeId, key: usize) -> Result<()> {
+        let (response, body) = self.send(node, &get_request(&self.keys[key].path()))?;
+        if response.status != 200 && response.status != 404 {
+            self.violate(Rule::ExpectedStatus, Some(key), &format!("r{} responds to a read with {body}", node.0));
+            return Ok(());
+        }
+        self.check_key(node, key, &body);
+        // Older observations are kept at times, so that writes come between the read and its use.
+        if let Some(context) = header(&response, "dayfly-context").filter(|_| response.status == 200)
+            && self.rng.below(3) == 0
+        {
+            let viewpoints = (0..self.items.len()).map(|item| self.viewpoint(node, item)).collect();
+            self.observations.insert(key, Observation { context: context.into(), viewpoints, at: self.cluster.now });
+        }
+        Ok(())
+    }
+
+    /// Checks a row with `value` and `expires_at`, both of which may be missing.
+    fn check_key(&mut self, node: NodeId, key: usize, row: &Value) {
+        self.check_deadline_is_ahead(node, key, row);
+        for index in self.keys[key].items.clone() {
+            let judge = self.judge(node, index);
+            let (item, fates) = (judge.item, judge.fates());
+            if item.events.is_empty() && row["value"].is_null() {
+                continue;
+            }
+            let is_whole_key = item.address.fields.is_empty() && item.address.element.is_none();
+            let (value, deadline) = (item.address.extract(&row["value"]), row["expires_at"].as_u64());
+            let mut result = judge.check(&fates, value);
+            if result.is_ok()
+                && is_whole_key
+                && !value.is_null()
+                && !judge.allows_deadline(&fates, deadline.unwrap_or(NEVER))
+            {
+                result = Err((Rule::ReportedDeadline, None));
+            }
+            if let Err((rule, write)) = result {
+                let requests = |events: EventSet| -> Vec<usize> {
+                    events.iter().map(|event| item.events[event].request).collect()
+                };
+                let problem = format!(
+                    "r{} reads {value} (deadline {:?}), which is wrong about request {:?}\n  requests that it must \
+                     have: {:?}, may have: {:?}; that must show: {:?}, may show: {:?}",
+                    node.0,
+                    deadline.map(|at| self.elapsed(at)),
+                    write.map(|write| item.events[write].request),
+                    requests(judge.known.must),
+                    requests(judge.known.may - judge.known.must),
+                    requests(fates.required),
+                    requests(fates.possible - fates.required),
+                );
+                self.violate_item(rule, index, &problem);
+                continue;
+            }
+            if item.has_weak_rules {
+                continue;
+            }
+            let is_exact = fates.possible == fates.required && !judge.has_open_deletion_race();
+            let is_extended = fates.required.any(|write| item.deadline(write) <= judge.clock);
+            let has_removed_retry = fates.removed.any(|write| judge.attempts(write).len() > 1);
+            let has_old_ttl = (fates.expired & item.ttls).any(|write| item.events[write].at < self.upgraded_at);
+            let (leaf, outer) = (item.address.leaf, self.keys[key].data_type);
+            for data_type in [leaf].into_iter().chain((outer != leaf).then_some(outer)).filter(|_| is_exact) {
+                *self.report.exact_reads.entry(data_type.name()).or_default() += 1;
+            }
+            self.report.count(Situation::Read, true);
+            self.report.count(Situation::ReadOfTtlFromMixedCluster, has_old_ttl);
+            self.report.count(Situation::ExactRead, is_exact);
+            self.report.count(Situation::ReadOfExtendedWrite, is_extended);
+            self.report.count(Situation::ReadOfExpiredWrite, !fates.expired.is_empty());
+            self.report.count(Situation::ReadOfRemovedRetry, has_removed_retry);
+        }
+    }
+
+    /// Reports the first violation of an item. With mixed versions, an item that expired or was
+    /// retried only has to converge.
+    pub fn violate_item(&mut self, rule: Rule, index: usize, problem: &str) {
+        let item = &mut self.items[index];
+        if !item.has_weak_rules && !std::mem::replace(&mut item.is_broken, true) {
+            let address = item.address.clone();
+            let problem = format!("{} {address:?}: {problem}", self.keys[address.key].path());
+            self.violate(rule, Some(address.key), &problem);
+        }
+    }
+
+    pub fn check_deadline_is_ahead(&mut self, node: NodeId, key: usize, row: &Value) {
+        if !self.is_mixed && row["expires_at"].as_u64().is_some_and(|at| at <= self.clock(node)) {
+            self.violate(Rule::NoPastDeadline, Some(key), &format!("r{} returns {row}", node.0));
+        }
+    }
+
+    pub fn define_views(&mut self) -> Result<()> {
+        let views = [
+            ("rows", json!({ "from": { "prefix": "k" }, "steps": [] })),
+            ("sum", json!({ "from": { "prefix": "k" }, "steps": [{ "sum": "/value" }] })),
+            ("level", json!({ "from": { "type": "gcounter", "key": "k0" }, "steps": [{ "sum": "" }] })),
+            ("parts", json!({ "from": { "type": self.keys[2].data_type.name(), "key": "k2" }, "steps": [] })),
+        ];
+        for (name, query) in views {
+            let (response, body) =
+                self.send(self.anchor, &json_request("PUT", &format!("/v1/views/{name}"), &query))?;
+            ensure!(response.status == 204, "cannot define the view {name}: {body}");
+        }
+        self.members[self.anchor.0].digest.clear();
+        Ok(())
+    }
+
+    /// Checks every key, listing, view and trigger at one replica.
+    pub fn check_all(&mut self, node: NodeId) -> Result<()> {
+        let listing = self.get(node, "/v1/data", "prefix=k")?;
+        let listed = rows(&listing["values"]);
+        let row_of = |name: &str| listed.iter().find(|row| row["key"] == name).unwrap_or(&Value::Null);
+        for key in 0..self.keys.len() {
+            self.check_key(node, key, row_of(&self.keys[key].name));
+        }
+        let names: Value = listed.iter().map(|row| json!({ "key": row["key"], "type": row["type"] })).collect();
+        let keys = self.get(node, "/v1/keys", "prefix=k")?;
+        if keys["keys"] != names {
+            self.violate(Rule::ViewsMatchData, None, &format!("r{} lists the keys {keys} and {listing}", node.0));
+        }
+        let plain = listed.iter().map(|row| json!({ "key": row["key"], "type": row["type"], "value": row["value"] }));
+        let sum: i64 = listed.iter().filter_map(|row| row["value"].as_i64()).sum();
+        let parts = match &row_of("k2")["value"] {
+            Value::Null => Vec::new(),
+            Value::Array(elements) => elements.clone(),
+            Value::Object(fields) => {
+                let typed = fields.iter().flat_map(|(name, types)| {
+                    let types = types.as_object().into_iter().flatten();
+                    types.map(move |(data_type, value)| json!({ "key": name, "type": data_type, "value": value }))
+                });
+                typed.collect()
+            }
+            value => vec![value.clone()],
+        };
+        for (name, expected) in [("rows", sorted(plain)), ("sum", sum.into()), ("parts", sorted(parts.into_iter()))] {
+            let view = self.get(node, &format!("/v1/views/{name}"), "")?;
+            let may_lack_view = self.members[node.0].digest != self.members[self.anchor.0].digest
+                || self.members[node.0].digest.is_empty();
+            if view["filling"] == true || (may_lack_view && view["error"]["code"] == "no_such_view") {
+                continue;
+            }
+            self.report.count(Situation::ViewCompared, !listed.is_empty());
+            if view["value"] != expected {
+                self.violate(Rule::ViewsMatchData, None, &format!("r{} has {view}, not {expected}", node.0));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks all replicas, which have the same state digest.
+    pub fn check_converged(&mut self) -> Result<()> {
+        let living = self.cluster.living();
+        living.iter().try_for_each(|node| self.check_all(*node))?;
+        if self.limits.skew_ms == 0 && !self.is_mixed {
+            let expected = self.get(self.anchor, "/v1/data", "prefix=k")?;
+            for node in living {
+                let listing = self.get(node, "/v1/data", "prefix=k")?;
+                if listing != expected {
+                    self.violate(Rule::Convergence, None, &format!("r{} has {listing}, not {expected}", node.0));
+                }
+            }
+        }
+        self.check_triggers(self.anchor, false)
+    }
+
+    /// Defines a trigger that the next increment of the level fires, or one that must never fire.
+    pub fn define_trigger(&mut self, node: NodeId) -> Result<()> {
+        let name = format!("t{}", self.triggers.len());
+        let next = RADIX.pow(self.items[self.keys[LEVEL].items[0]].values_drawn);
+        let (bound, when) = match self.rng.below(3) {
+            0 => (Some(next), json!({ "view": "level", "until": next })),
+            1 if !self.is_mixed => {
+                let write = json!({ "increment": 1, "expires_in": 0.5 });
+                self.send(node, &json_request("POST", &format!("/v1/data/gcounter/expired-{name}"), &write))?;
+                self.pass(500 + self.limits.skew_ms)?;
+                (None, json!({ "type": "gcounter", "key": format!("expired-{name}"), "until": 1 }))
+            }
+            _ => (Some(next), json!({ "type": DataType::GCounter.name(), "key": "k0", "until": next })),
+        };
+        let definition = json!({ "when": when, "write": [{ "type": "gcounter", "key": name, "increment": 1 }] });
+        let (response, body) = self.send(node, &json_request("PUT", &format!("/v1/triggers/{name}"), &definition))?;
+        self.members[node.0].digest.clear();
+        self.note(None, format!("r{} defines {name} on {when} -> {} {body}", node.0, response.status));
+        if response.status == 204 {
+            self.triggers.push(Trigger { name, bound });
+        } else {
+            // A replica that lacks the view rejects the definition. The name stays taken.
+            self.triggers.push(Trigger { name, bound: None });
+        }
+        Ok(())
+    }
+
+    /// Checks how often each trigger has written. The replicas must have converged.
+    pub fn check_triggers(&mut self, node: NodeId, must_have_fired: bool) -> Result<()> {
+        let level = &self.items[self.keys[LEVEL].items[0]];
+        let highest: i64 = level.events.iter().filter_map(|event| event.value).sum();
+        for Trigger { name, bound } in self.triggers.clone() {
+            let times = self.get(node, &format!("/v1/data/gcounter/{name}"), "")?["value"].as_i64().unwrap_or(0);
+            let most = i64::from(bound.is_some_and(|bound| bound <= highest));
+            self.report.count(Situation::TriggerFired, must_have_fired && times == 1);
+            if times > most || (must_have_fired && times < most) {
+                self.violate(Rule::TriggerFiresOnce, Some(LEVEL), &format!("{name} has written {times} times"));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,182 @@
+//! The section "TTLs" of the guarantees: when a write must have expired, and when it may have.
+
+use dayfly_core::cell::DataType;
+
+use super::item::Judge;
+use super::key::is_counter;
+use super::knowledge::EventSet;
+
+/// An extension that reaches the broker within this time of the old deadline keeps the whole value.
+const GRACE_MS: u64 = 15_000;
+
+impl Judge<'_> {
+    fn ttls(&self) -> EventSet {
+        self.item.ttls & self.known.may
+    }
+
+    fn is_before_deadline(&self, event: usize, ttl: usize) -> bool {
+        self.event(event).clock < self.item.deadline(ttl)
+    }
+
+    /// Whether each of two TTLs was set before the deadline of the other.
+    fn overlaps(&self, first: usize, second: usize) -> bool {
+        self.is_before_deadline(first, second) && self.is_before_deadline(second, first)
+    }
+
+    /// Whether `winner` certainly takes precedence over `loser` (rule 4).
+    fn outranks(&self, winner: usize, loser: usize) -> bool {
+        if self.item.address.leaf == DataType::IVar {
+            self.precedes(winner, loser)
+        } else {
+            self.precedes(loser, winner)
+        }
+    }
+
+    /// Whether some deadline that has passed can apply to the write.
+    pub fn may_be_expired(&self, write: usize) -> bool {
+        // A replica whose clock is ahead may already have started the next generation.
+        let clock = self.known.may.iter().map(|event| self.event(event).clock).fold(self.clock, u64::max);
+        self.ttls().any(|ttl| {
+            self.item.deadline(ttl) <= clock
+                && self.is_before_deadline(write, ttl)
+                && !self.is_replaced(ttl, write)
+                && !self.is_deleted_before(ttl, write)
+                && !self.is_ignored(ttl, write)
+        })
+    }
+
+    /// Whether `event` arrived in time to keep `write` from being freed after `ttl` (rule 5).
+    fn rescues(&self, event: usize, ttl: usize, write: usize) -> bool {
+        (self.event(event).delivered_at.min(self.clock) + self.limits.skew_ms).saturating_sub(GRACE_MS)
+            <= self.item.deadline(ttl)
+            || self.event(event).node == self.event(write).node
+            || self.event(write).seen.must.has(event)
+    }
+
+    /// Whether another TTL certainly took the place of `ttl` before its deadline (rules 4 and 5).
+    fn is_replaced(&self, ttl: usize, write: usize) -> bool {
+        ((self.item.ttls & self.known.must) - self.attempts(ttl)).any(|other| {
+            self.overlaps(other, ttl)
+                && self.outranks(other, ttl)
+                && self.attempts(other).all(|other| {
+                    let is_under_other = other == write || self.event(write).seen.must.has(other);
+                    self.known.must.has(other)
+                        && self.overlaps(other, ttl)
+                        && self.rescues(other, ttl, write)
+                        && !self.may_prevail(ttl, other)
+                        && (!self.may_be_removed(other) || (is_under_other && self.event(other).seen.must.has(ttl)))
+                })
+        })
+    }
+
+    /// Whether a replica may have gone on writing under `ttl` after the deadline of `other`, which
+    /// is then ignored (rule 4).
+    fn may_prevail(&self, ttl: usize, other: usize) -> bool {
+        self.is_before_deadline(ttl, other)
+            && self.item.deadline(other) < self.item.deadline(ttl)
+            && (self.item.writes & self.known.may).any(|write| {
+                let seen = self.event(write).seen;
+                !self.is_before_deadline(write, other)
+                    && self.is_before_deadline(write, ttl)
+                    && seen.may.has(ttl)
+                    && !seen.must.has(other)
+            })
+    }
+
+    /// Whether a replica certainly went on writing under another TTL after this deadline (rule 4).
+    fn is_ignored(&self, ttl: usize, write: usize) -> bool {
+        (self.item.removals & self.known.may).is_empty()
+            && (self.item.writes & self.known.must).any(|later| {
+                let event = self.event(later);
+                let is_in_force = |other| self.is_before_deadline(other, ttl) && self.is_before_deadline(later, other);
+                !self.is_before_deadline(later, ttl)
+                    && !event.seen.may.has(ttl)
+                    && !event.may_be_redundant
+                    && self.attempts(later).len() == 1
+                    && event.unexpired.must.has(write)
+                    && (event.unexpired.must & self.item.ttls).any(is_in_force)
+                    && self.rescues(later, ttl, write)
+            })
+    }
+
+    /// Whether the item was deleted, with `ttl` and all writes under it, before `write` was made.
+    fn is_deleted_before(&self, ttl: usize, write: usize) -> bool {
+        (self.item.removals & self.event(write).seen.must).any(|removal| {
+            let deleted = self.event(removal).unexpired.must;
+            deleted.has(ttl)
+                && self.is_first_attempt(removal)
+                && ((self.item.writes & self.known.may) - deleted).all(|other| {
+                    let seen = self.event(other).seen;
+                    !seen.may.has(ttl) || seen.must.has(removal)
+                })
+        })
+    }
+
+    /// Whether the write has expired whichever of its possible deadlines applies.
+    pub fn must_be_expired(&self, write: usize) -> bool {
+        // A counter's amount can also arrive without its TTL, in a later total of its writer.
+        let own = if is_counter(self.item.address.leaf) { EventSet::default() } else { EventSet::of(write) };
+        (self.item.ttls & (self.known.must | own)).any(|ttl| {
+            self.item.deadline(ttl) <= self.clock
+                && self.is_before_deadline(write, ttl)
+                && self.covers(ttl, write)
+                && !self.may_survive_in_total(ttl, write)
+                && self.with_rivals(ttl).all(|rival| self.expires(rival, write))
+        })
+    }
+
+    /// Whether the write belongs to the generation whose deadline `ttl` sets (rules 3 and 6).
+    fn covers(&self, ttl: usize, write: usize) -> bool {
+        let (setter, event) = (self.event(ttl), self.event(write));
+        let shared_ttls = setter.unexpired.must & event.unexpired.must & self.item.ttls;
+        ttl == write
+            || setter.seen.must.has(write)
+            || event.seen.must.has(ttl)
+            || shared_ttls.any(|shared| !self.may_be_removed(shared))
+            || (setter.met.has(write) && self.is_settled(ttl) && self.is_settled(write))
+    }
+
+    fn is_settled(&self, event: usize) -> bool {
+        (self.item.settled & self.known.must).has(event)
+    }
+
+    /// Whether the same writer incremented again without knowing of a TTL (rule 6).
+    fn may_survive_in_total(&self, ttl: usize, write: usize) -> bool {
+        is_counter(self.item.address.leaf)
+            && (self.item.writes & self.known.may).any(|later| {
+                let event = self.event(later);
+                later > write
+                    && event.node == self.event(write).node
+                    && event.unexpired.may.has(write)
+                    && !(self.is_before_deadline(later, ttl) && self.covers(ttl, later))
+            })
+    }
+
+    /// The TTL and all others that may apply in its place.
+    fn with_rivals(&self, ttl: usize) -> EventSet {
+        let mut rivals = self.attempts(ttl);
+        loop {
+            let more = (self.ttls() - rivals).filter(|other| {
+                rivals.any(|rival| {
+                    let may_replace = self.overlaps(other, rival) && !self.outranks(rival, other);
+                    may_replace || self.may_prevail(other, rival) || self.attempts(rival).has(other)
+                })
+            });
+            if more.is_empty() {
+                return rivals;
+            }
+            rivals |= more;
+        }
+    }
+
+    /// Whether the write has expired if `ttl` applies.
+    fn expires(&self, ttl: usize, write: usize) -> bool {
+        let may_start_generation = !self.is_before_deadline(write, ttl) && self.event(write).seen.may.has(ttl);
+        let may_lose_ttl = ttl != write
+            && (self.item.removals & self.known.may).any(|removal| {
+                let seen = self.event(removal).seen;
+                seen.may.has(ttl) && !seen.must.has(write)
+            });
+        self.item.deadline(ttl) <= self.clock && !may_start_generation && !may_lose_ttl
+    }
+}

@@ -1,0 +1,356 @@
+//! Replicas that start, stop, freeze and lose the broker, and what the model infers as time passes.
+
+use anyhow::{Result, anyhow};
+
+use super::item::NEVER;
+use super::knowledge::{EventSet, Known};
+use super::report::Situation;
+use super::scenario::{NotConverged, Scenario};
+use crate::drawn::pick;
+use crate::node::{NodeId, Phase};
+
+const MAX_REPLICAS: usize = 4;
+const CONVERGENCE_TIMEOUT_MS: u64 = 120_000;
+/// Replicas correct deletion races and duplicate attempts within this time.
+const CORRECTION_MS: u64 = 2_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// The replica stops running, and the broker does not notice.
+    Stall,
+    /// The replica stops running and loses its connection.
+    Freeze,
+    /// The replica runs without the broker, and a failed publish has revealed that.
+    Partition,
+}
+
+/// What the model knows about a replica.
+#[derive(Clone, Debug, Default)]
+pub struct Member {
+    /// For each item.
+    pub known: Vec<Known>,
+    /// Its current fault, and when that ends.
+    pub fault: Option<(Fault, u64)>,
+    /// When it last had the same state as the anchor.
+    pub synced_at: u64,
+    /// Its last reported state digest, or empty if it has written since.
+    pub digest: String,
+    pub is_complete: bool,
+    /// Whether the broker has confirmed all its writes.
+    pub is_confirmed: bool,
+    /// It has folded the writers from before this time.
+    pub folded_until: u64,
+    incarnation: u64,
+    is_earlier_version: bool,
+}
+
+/// The stored state of a replica.
+#[derive(Clone, Debug)]
+pub struct Checkpoint {
+    parts: Vec<Vec<u8>>,
+    member: Member,
+    saved_at: u64,
+}
+
+impl Scenario<'_> {
+    pub fn start_replica(&mut self, checkpoint: Option<Checkpoint>) -> Result<NodeId> {
+        let mut config = self.cluster.plan.config.clone();
+        config.name = Some(format!("r{}", self.members.len()));
+        if self.members.is_empty() {
+            config.bootstrap_ms = 0;
+        }
+        let offset_ms = self.rng.below(self.limits.skew_ms + 1) as i64;
+        let node = self.cluster.start(config, offset_ms)?;
+        let life = &self.cluster.node(node).life;
+        let mut member = Member {
+            known: vec![Known::default(); self.items.len()],
+            incarnation: life.incarnation(),
+            is_earlier_version: life.store().is_none(),
+            synced_at: self.cluster.now,
+            ..Member::default()
+        };
+        let version = if member.is_earlier_version { "the earlier version" } else { "this version" };
+        let mut text = format!("r{} starts with {version}, clock +{offset_ms}", node.0);
+        if let Some(Checkpoint { parts, member: saved, saved_at }) = checkpoint {
+            parts.iter().try_for_each(|part| self.cluster.load(node, part))?;
+            // Folding may discard parts of an old checkpoint, so it raises only the upper bound.
+            member.known.iter_mut().zip(saved.known).for_each(|(known, saved)| known.may = saved.may);
+            member.synced_at = saved.synced_at;
+            text += &format!(", from a checkpoint saved at {}", self.elapsed(saved_at));
+            self.report.count(Situation::RestartFromCheckpoint, true);
+        }
+        self.members.push(member);
+        self.note(None, text);
+        self.cluster.wake(node, self.cluster.plan.lease_ms)?;
+        Ok(node)
+    }
+
+    /// Starts a replica, and sends it requests before it has bootstrapped.
+    pub fn add_replica(&mut self) -> Result<()> {
+        if self.cluster.living().len() >= MAX_REPLICAS {
+            return Ok(());
+        }
+        let age = self.rng.below(self.checkpoints.len() as u64 + 1) as usize;
+        let node = self.start_replica(self.checkpoints.get(age).cloned())?;
+        for _ in 0..self.rng.below(3) {
+            self.retry_some_request(node)?;
+        }
+        if self.rng.below(3) == 0 { self.send_new_request(node) } else { Ok(()) }
+    }
+
+    pub fn save_checkpoint(&mut self, node: NodeId) -> Result<()> {
+        let saved = self.cluster.call(node, "save", |life, now| life.save(now, 0))?;
+        let parts = saved.parts.into_iter().map(|part| part.chunk).collect();
+        self.checkpoints.push(Checkpoint { parts, member: self.members[node.0].clone(), saved_at: self.cluster.now });
+        Ok(())
+    }
+
+    /// Whether the replica can lose its state without loss to the cluster.
+    fn is_redundant(&self, node: NodeId) -> bool {
+        let (member, anchor) = (&self.members[node.0], &self.members[self.anchor.0]);
+        node != self.anchor
+            && member.fault.is_none()
+            && member.is_confirmed
+            && !member.digest.is_empty()
+            && member.digest == anchor.digest
+            && self.held.iter().all(|attempt| attempt.node != node)
+    }
+
+    pub fn stop_replica(&mut self, node: NodeId) -> Result<()> {
+        if !self.is_redundant(node) || self.cluster.living().len() <= 2 {
+            return Ok(());
+        }
+        if self.rng.below(2) == 0 {
+            self.save_checkpoint(node)?;
+        }
+        // A replica of the earlier version that is killed would stay a member for the retention.
+        let is_graceful = self.members[node.0].is_earlier_version || self.rng.below(2) == 0;
+        self.stop(node, is_graceful)
+    }
+
+    fn stop(&mut self, node: NodeId, is_graceful: bool) -> Result<()> {
+        self.note(None, format!("r{} {}", node.0, if is_graceful { "shuts down" } else { "is killed" }));
+        self.record_stop(node);
+        if is_graceful {
+            self.cluster.leave(node)?;
+            self.pass(200)?;
+            self.cluster.broker.delete(&format!("r{}", node.0), self.cluster.time());
+        }
+        self.cluster.kill(node);
+        Ok(())
+    }
+
+    fn record_stop(&mut self, node: NodeId) {
+        for (item, known) in self.items.iter_mut().zip(&self.members[node.0].known) {
+            for event in item.events.iter_mut().filter(|event| event.node == node) {
+                event.known_at_stop.get_or_insert(known.must);
+            }
+        }
+    }
+
+    /// A replica that was frozen for longer than the retention discards its state.
+    pub fn notice_reset(&mut self, node: NodeId) {
+        let incarnation = self.cluster.node(node).life.incarnation();
+        if std::mem::replace(&mut self.members[node.0].incarnation, incarnation) != incarnation {
+            self.note(None, format!("r{} has discarded its state", node.0));
+            self.record_stop(node);
+            self.members[node.0].known.iter_mut().for_each(|known| known.must = EventSet::default());
+        }
+    }
+
+    /// Restarts a replica with this version, from its own stored state.
+    pub fn upgrade(&mut self, node: NodeId) -> Result<()> {
+        self.converge()?;
+        self.save_checkpoint(node)?;
+        self.stop(node, true)?;
+        let successor = self.start_replica(self.checkpoints.last().cloned())?;
+        if node == self.anchor {
+            self.anchor = successor;
+        }
+        self.send_new_request(successor)
+    }
+
+    /// Upgrades the remaining replicas one by one, and waits until no older one is a member.
+    pub fn complete_upgrade(&mut self) -> Result<()> {
+        for node in self.cluster.living() {
+            if self.members[node.0].is_earlier_version {
+                self.upgrade(node)?;
+            }
+        }
+        // A leave message can be lost. The member is then forgotten after the retention.
+        loop {
+            self.converge()?;
+            let mut has_earlier = false;
+            for node in self.cluster.living() {
+                let listing = self.get(node, "/v1/members", "")?;
+                let members = listing["members"].as_array().into_iter().flatten().filter(|it| it["state"] != "gone");
+                let mut indexes =
+                    members.filter_map(|it| it["name"].as_str()?.strip_prefix('r')?.parse::<usize>().ok());
+                has_earlier |= indexes.any(|index| self.members[index].is_earlier_version);
+            }
+            if !has_earlier {
+                break;
+            }
+            self.pass(self.limits.retention_ms / 2)?;
+        }
+        self.is_mixed = false;
+        self.upgraded_at = self.cluster.now;
+        self.note(None, "the upgrade is complete".into());
+        Ok(())
+    }
+
+    pub fn begin_fault(&mut self, node: NodeId) -> Result<()> {
+        if self.members[node.0].fault.is_some() {
+            return Ok(());
+        }
+        let fault = pick(&mut self.rng, &[Fault::Stall, Fault::Freeze, Fault::Partition, Fault::Partition]);
+        let retention_ms = self.limits.retention_ms.min(60_000);
+        let longest_ms = pick(&mut self.rng, &[3_000, 12_000, 25_000, 2 * retention_ms]);
+        let mut duration_ms = self.rng.below(longest_ms);
+        if node == self.anchor {
+            duration_ms = duration_ms.min(3_000);
+        } else if fault != Fault::Partition && !self.is_redundant(node) {
+            // After a longer freeze it would repeat its unconfirmed writes, as new ones.
+            duration_ms = duration_ms.min(retention_ms / 3);
+        }
+        self.report.count(Situation::LongFreeze, fault != Fault::Partition && duration_ms > self.limits.retention_ms);
+        self.note(None, format!("r{}: {fault:?} begins", node.0));
+        self.members[node.0].fault = Some((fault, self.cluster.now + duration_ms));
+        match fault {
+            Fault::Stall => self.cluster.stall(node),
+            Fault::Freeze => self.cluster.freeze(node),
+            Fault::Partition => {
+                self.cluster.disconnect(node);
+                self.cluster.wake(node, self.cluster.plan.lease_ms)?;
+                self.pass(200)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the faults that are due by this time.
+    pub fn end_faults(&mut self, by: u64) -> Result<()> {
+        for node in self.cluster.living() {
+            let Some((fault, _)) = self.members[node.0].fault.take_if(|(_, end)| *end <= by) else { continue };
+            self.note(None, format!("r{}: {fault:?} ends", node.0));
+            self.count_missed_extensions(node);
+            if fault == Fault::Partition {
+                self.cluster.reconnect(node);
+            } else {
+                self.cluster.thaw(node)?;
+            }
+            self.notice_reset(node);
+            self.members[node.0].digest.clear();
+        }
+        Ok(())
+    }
+
+    fn count_missed_extensions(&mut self, node: NodeId) {
+        let clock = self.clock(node);
+        for (item, known) in self.items.iter().zip(&self.members[node.0].known) {
+            let has_missed = (item.ttls & known.must).any(|old| {
+                let is_extension =
+                    |new: usize| item.events[new].clock < item.deadline(old) && item.deadline(new) > clock;
+                item.deadline(old) <= clock && (item.ttls - known.may).any(is_extension)
+            });
+            self.report.count(Situation::ExtensionMissed, has_missed);
+        }
+    }
+
+    /// Advances the time. Faults end when they are due.
+    pub fn pass(&mut self, ms: u64) -> Result<()> {
+        let end = self.cluster.now + ms;
+        loop {
+            let fault_ends = self.members.iter().filter_map(|member| Some(member.fault?.1));
+            // Replicas are compared soon after a request, and then at intervals.
+            let interval_ms = if self.cluster.now + ms == end { 400 } else { 5_000 };
+            let until = fault_ends.fold(end.min(self.cluster.now + interval_ms), u64::min);
+            self.widen_upper_bounds();
+            while self.cluster.step(until)? {
+                self.repeat_held_requests()?;
+            }
+            self.compare_replicas()?;
+            self.end_faults(self.cluster.now)?;
+            if self.cluster.now >= end {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Lets every connected replica possibly have all that any of them has.
+    pub fn widen_upper_bounds(&mut self) {
+        let connected =
+            |(index, member): &(usize, &mut Member)| member.fault.is_none() && self.cluster.nodes[*index].lives();
+        let mut connected: Vec<(usize, &mut Member)> = self.members.iter_mut().enumerate().filter(connected).collect();
+        for (item, published) in self.published.iter_mut().enumerate() {
+            connected.iter().for_each(|(_, member)| *published |= member.known[item].may);
+            connected.iter_mut().for_each(|(_, member)| member.known[item].may = *published);
+        }
+    }
+
+    /// Reads the status of each replica, and raises the lower bounds of those with equal states.
+    fn compare_replicas(&mut self) -> Result<()> {
+        let (awake, now) = (self.cluster.in_phase(Phase::Awake), self.cluster.now);
+        for &node in &awake {
+            let status = self.get(node, "/v1/status", "")?;
+            let member = &mut self.members[node.0];
+            member.digest = status["root"].as_str().unwrap_or_default().to_owned();
+            member.is_complete = status["complete"] == true;
+            member.is_confirmed = status["unsettled"] == 0;
+            member.folded_until = status["folding"]["until"].as_u64().unwrap_or(0);
+        }
+        for &node in &awake {
+            for &other in &awake {
+                if other != node && self.members[node.0].digest == self.members[other.0].digest {
+                    for item in 0..self.items.len() {
+                        let events = self.members[other.0].known[item].must;
+                        self.members[node.0].known[item].add(events);
+                    }
+                    if node == self.anchor || other == self.anchor {
+                        self.members[node.0].synced_at = now;
+                    }
+                }
+            }
+        }
+        let living = self.cluster.living();
+        for (index, item) in self.items.iter_mut().enumerate() {
+            let must = |node: &NodeId| self.members[node.0].known[index].must;
+            for (number, event) in item.events.iter_mut().enumerate() {
+                let is_confirmed = self.members[event.node.0].is_confirmed && !self.is_lossy;
+                if event.delivered_at == NEVER && (is_confirmed || living.iter().all(|node| must(node).has(number))) {
+                    event.delivered_at = now;
+                }
+                let Some(deadline) = event.deadline else { continue };
+                if now + self.limits.skew_ms < deadline {
+                    awake.iter().map(must).filter(|known| known.has(number)).for_each(|known| event.met |= known);
+                }
+                item.has_weak_rules |= self.is_mixed && deadline <= now + self.limits.skew_ms;
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends all faults, waits until the replicas have converged, and checks each of them.
+    pub fn converge(&mut self) -> Result<()> {
+        self.end_faults(NEVER)?;
+        let timeout = self.cluster.now + CONVERGENCE_TIMEOUT_MS;
+        let mut corrected_at = NEVER;
+        loop {
+            self.pass(if corrected_at == NEVER { 350 } else { 1_050 })?;
+            let members: Vec<&Member> = self.cluster.living().iter().map(|node| &self.members[node.0]).collect();
+            let agrees = |it: &&Member| it.is_complete && it.is_confirmed && it.digest == members[0].digest;
+            if self.held.is_empty() && members.iter().all(agrees) {
+                corrected_at = corrected_at.min(self.cluster.now + CORRECTION_MS);
+                if self.cluster.now >= corrected_at {
+                    break;
+                }
+            } else if self.cluster.now > timeout {
+                let states: Vec<_> = members.iter().map(|it| (&it.digest, it.is_complete, it.is_confirmed)).collect();
+                return Err(anyhow!("(digest, complete, confirmed): {states:?}").context(NotConverged));
+            }
+        }
+        self.items.iter_mut().for_each(|item| item.settled = item.all());
+        self.note(None, "all replicas have converged".into());
+        self.check_converged()
+    }
+}

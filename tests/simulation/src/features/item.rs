@@ -1,0 +1,288 @@
+//! The history of one item, and the fate of each write in it.
+
+use dayfly_core::cell::DataType;
+
+use super::key::{Address, is_counter};
+use super::knowledge::{EventSet, Known, Viewpoint};
+use super::report::Rule;
+use crate::node::NodeId;
+
+/// The deadline of `null`.
+pub const NEVER: u64 = u64::MAX;
+/// The value of a write that disables a flag, or removes from a set that keeps removals.
+pub const OFF: i64 = 0;
+/// The value of a write that enables a flag or adds to a set.
+pub const ON: i64 = 1;
+
+/// One successful attempt of a request, as far as it concerns one item.
+#[derive(Clone, Debug)]
+pub struct Event {
+    /// Index of the request. Its attempts share it.
+    pub request: usize,
+    /// All attempts of the request, including this one.
+    pub attempts: EventSet,
+    /// The amount or value that was written. `None` for a removal.
+    pub value: Option<i64>,
+    pub deadline: Option<u64>,
+    pub node: NodeId,
+    /// The true time, in milliseconds.
+    pub at: u64,
+    /// The time on the replica's clock.
+    pub clock: u64,
+    /// The events that it is based on: those of its replica, or of the read that it observed.
+    pub seen: Known,
+    /// Those of `seen` that had not expired from that viewpoint.
+    pub unexpired: Known,
+    /// Whether it may have written nothing, like an addition of an element that is present.
+    pub may_be_redundant: bool,
+    /// When its replica last had the same state as the rest of the cluster.
+    pub synced_at: u64,
+    /// When it had certainly reached the broker, or every replica if the broker loses frames.
+    pub delivered_at: u64,
+    /// For a TTL: the events that some replica had together with it before the deadline.
+    pub met: EventSet,
+    /// The events that its replica had when it stopped, if it has.
+    pub known_at_stop: Option<EventSet>,
+}
+
+/// A set element, a field or a whole key.
+#[derive(Clone, Debug)]
+pub struct Item {
+    pub address: Address,
+    pub events: Vec<Event>,
+    pub writes: EventSet,
+    pub removals: EventSet,
+    /// The writes that set or clear a deadline.
+    pub ttls: EventSet,
+    /// The events after which all replicas have converged.
+    pub settled: EventSet,
+    /// How many values have been drawn for it.
+    pub values_drawn: u32,
+    /// Whether it expired or was retried while an older version was a member.
+    pub has_weak_rules: bool,
+    /// Whether a violation was reported. Later ones would only be its consequences.
+    pub is_broken: bool,
+}
+
+/// What the guarantees say about the writes of an item from one viewpoint.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Fates {
+    /// Writes that must not show because they have expired.
+    pub expired: EventSet,
+    /// Writes that must not show because they were removed or overwritten.
+    pub removed: EventSet,
+    /// Attempts that may have expired or been removed, other than by overwriting.
+    pub at_risk: EventSet,
+    /// Writes that are neither `expired` nor `removed`, and that the replica may have.
+    pub possible: EventSet,
+    /// The possible writes that have certainly not expired or been removed.
+    pub intact: EventSet,
+    /// The intact writes that the replica must have. Each shows unless it was overwritten.
+    pub required: EventSet,
+}
+
+/// The limits of a run that the rules depend on.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// The largest difference between two clocks.
+    pub skew_ms: u64,
+    pub retention_ms: u64,
+}
+
+/// Applies the rules to an item from one viewpoint.
+#[derive(Clone, Copy)]
+pub struct Judge<'i> {
+    pub item: &'i Item,
+    pub limits: Limits,
+    pub known: Known,
+    pub clock: u64,
+}
+
+impl Item {
+    pub fn new(address: Address) -> Self {
+        Self {
+            address,
+            events: Vec::new(),
+            writes: EventSet::default(),
+            removals: EventSet::default(),
+            ttls: EventSet::default(),
+            settled: EventSet::default(),
+            values_drawn: 0,
+            has_weak_rules: false,
+            is_broken: false,
+        }
+    }
+
+    pub fn push(&mut self, event: Event) -> EventSet {
+        let added = EventSet::of(self.events.len());
+        *(if event.value.is_some() { &mut self.writes } else { &mut self.removals }) |= added;
+        if event.deadline.is_some() {
+            self.ttls |= added;
+        }
+        let attempts = self.attempts_of(event.request) | added;
+        self.events.push(event);
+        attempts.iter().for_each(|attempt| self.events[attempt].attempts = attempts);
+        added
+    }
+
+    pub fn all(&self) -> EventSet {
+        self.writes | self.removals
+    }
+
+    pub fn attempts_of(&self, request: usize) -> EventSet {
+        self.events.iter().find(|event| event.request == request).map(|event| event.attempts).unwrap_or_default()
+    }
+
+    /// The deadline that an event sets.
+    pub fn deadline(&self, event: usize) -> u64 {
+        self.events[event].deadline.unwrap_or(NEVER)
+    }
+
+    pub fn judge(&self, limits: Limits, Viewpoint { known, clock }: Viewpoint) -> Judge<'_> {
+        Judge { item: self, limits, known, clock }
+    }
+}
+
+impl<'i> Judge<'i> {
+    pub fn event(&self, index: usize) -> &'i Event {
+        &self.item.events[index]
+    }
+
+    pub fn value(&self, write: usize) -> i64 {
+        self.event(write).value.unwrap_or(0)
+    }
+
+    /// The attempts of the same request that the replica may have, including this one.
+    pub fn attempts(&self, event: usize) -> EventSet {
+        self.event(event).attempts & self.known.may
+    }
+
+    pub fn is_first_attempt(&self, event: usize) -> bool {
+        self.event(event).attempts.iter().next() == Some(event)
+    }
+
+    /// Whether `first` certainly has a lower hybrid logical clock than `second`, whichever of their
+    /// attempts count.
+    pub fn precedes(&self, first: usize, second: usize) -> bool {
+        self.attempts(first).all(|first| {
+            self.attempts(second).all(|second| {
+                let later = self.event(second);
+                // The logical part of the clock may run a few milliseconds ahead.
+                later.unexpired.must.has(first) || self.event(first).at + self.limits.skew_ms + 20 < later.at
+            })
+        })
+    }
+
+    pub fn fates(&self) -> Fates {
+        let writes = self.item.writes & self.known.may;
+        let expired = writes.filter(|write| self.must_be_expired(write));
+        let removed = writes.filter(|write| self.must_be_removed(write));
+        let at_risk =
+            expired | (writes - expired).filter(|write| self.may_be_removed(write) || self.may_be_expired(write));
+        let mut fates = Fates { at_risk, ..Fates::default() };
+        for write in writes.iter() {
+            let (attempts, this) = (self.attempts(write), EventSet::of(write));
+            let is_deduplicated = (self.known.must | removed | expired).contains(attempts);
+            if expired.contains(attempts) {
+                fates.expired |= this;
+            } else if is_deduplicated && !(attempts & removed).is_empty() {
+                fates.removed |= this;
+            } else {
+                fates.possible |= this;
+                if (attempts & at_risk).is_empty() {
+                    fates.intact |= this;
+                    if self.known.must.contains(attempts) && attempts.all(|it| !self.event(it).may_be_redundant) {
+                        fates.required |= this;
+                    }
+                }
+            }
+        }
+        fates
+    }
+
+    /// The rule that is broken if this write shows although it is not possible.
+    pub fn rule_against(&self, fates: &Fates, write: usize) -> Rule {
+        if fates.expired.has(write) {
+            Rule::AbsentAfterDeadline
+        } else if !fates.removed.has(write) {
+            Rule::ValueWasWritten
+        } else if self.attempts(write).len() > 1 {
+            Rule::RemovalCoversRetries
+        } else {
+            Rule::RemovalHolds
+        }
+    }
+
+    /// The rule that is broken if a required write does not show.
+    pub fn rule_for_loss(&self) -> Rule {
+        if self.has_passed_deadline() { Rule::ExtensionKeepsValue } else { Rule::WriteSurvives }
+    }
+
+    pub fn has_passed_deadline(&self) -> bool {
+        self.item.ttls.any(|ttl| self.item.deadline(ttl) <= self.clock + self.limits.skew_ms)
+    }
+
+    /// The write, and all writes that may have replaced it directly or indirectly.
+    pub fn with_successors(&self, write: usize) -> EventSet {
+        let mut group = self.attempts(write);
+        if is_counter(self.item.address.leaf) || self.item.address.leaf == DataType::IVar {
+            return group;
+        }
+        loop {
+            let others = (self.item.writes & self.known.may) - group;
+            let successors = others.filter(|other| !(self.event(other).unexpired.may & group).is_empty());
+            if successors.is_empty() {
+                return group;
+            }
+            successors.iter().for_each(|successor| group |= self.attempts(successor));
+        }
+    }
+
+    pub fn may_be_removed(&self, write: usize) -> bool {
+        (self.item.removals & self.known.may).any(|removal| self.event(removal).seen.may.has(write))
+    }
+
+    fn must_be_removed(&self, write: usize) -> bool {
+        use DataType::{DwFlag, EwFlag, LwwRegister, MvRegister, RwSet};
+        let overwrites = matches!(self.item.address.leaf, LwwRegister | MvRegister | EwFlag | DwFlag | RwSet);
+        let candidates = if overwrites { self.item.all() } else { self.item.removals };
+        ((candidates & self.known.must) - self.attempts(write)).any(|removal| {
+            self.event(removal).unexpired.must.has(write)
+                && self.is_first_attempt(removal)
+                && !self.may_miss_total(removal, write)
+        })
+    }
+
+    /// The increments that may be concurrent with the removal of a counter.
+    fn racing_increments(&self, removal: usize) -> EventSet {
+        let unseen = (self.item.writes & self.known.may) - self.event(removal).seen.must;
+        unseen.filter(|write| !self.event(write).seen.must.has(removal))
+    }
+
+    /// Whether a deleted amount may stay for good: the replica that deleted it stopped before it
+    /// could subtract it ("Deleting a counter"), or the deletion came too late ("Folding").
+    fn may_miss_total(&self, removal: usize, write: usize) -> bool {
+        if !is_counter(self.item.address.leaf) {
+            return false;
+        }
+        let event = self.event(removal);
+        let is_late = event.delivered_at.min(self.clock).saturating_sub(event.synced_at) > self.limits.retention_ms / 2;
+        self.racing_increments(removal).any(|racing| {
+            let is_unnoticed = event.known_at_stop.is_some_and(|known| !known.has(racing));
+            is_late || (is_unnoticed && self.event(racing).node == self.event(write).node)
+        })
+    }
+
+    /// Whether a counter's deletion races with an increment and has not been corrected everywhere.
+    /// The deleted total may then be back, or be subtracted twice.
+    pub fn has_open_deletion_race(&self) -> bool {
+        is_counter(self.item.address.leaf)
+            && (self.item.removals & self.known.may).any(|removal| {
+                let deleted = self.event(removal).seen.may & self.item.writes;
+                self.racing_increments(removal).any(|racing| {
+                    !(self.item.settled & self.known.must).contains(EventSet::of(removal) | EventSet::of(racing))
+                        && deleted.any(|write| write < racing && self.event(write).node == self.event(racing).node)
+                })
+            })
+    }
+}

@@ -1,0 +1,111 @@
+//! Bounds on the events that a replica has received.
+//!
+//! A replica must have its own events, and those of any replica with the same state digest.
+//! It may have every event that had a path to it through the broker.
+
+use std::num::NonZeroU64;
+use std::ops::{BitAnd, BitOr, BitOrAssign, Sub};
+
+/// A set of events of one item, by their index.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EventSet(u64);
+
+impl EventSet {
+    /// The most events that an item can have.
+    pub const CAPACITY: usize = 64;
+
+    pub fn of(event: usize) -> Self {
+        Self(1 << event)
+    }
+
+    pub fn has(self, event: usize) -> bool {
+        self.0 >> event & 1 == 1
+    }
+
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    pub fn len(self) -> usize {
+        self.0.count_ones() as usize
+    }
+
+    pub fn contains(self, other: Self) -> bool {
+        (other - self).is_empty()
+    }
+
+    pub fn iter(mut self) -> impl Iterator<Item = usize> {
+        std::iter::from_fn(move || {
+            let event = NonZeroU64::new(self.0)?.trailing_zeros() as usize;
+            self.0 &= self.0 - 1;
+            Some(event)
+        })
+    }
+
+    pub fn filter(self, mut test: impl FnMut(usize) -> bool) -> Self {
+        let mut passed = 0;
+        for event in self.iter() {
+            passed |= u64::from(test(event)) << event;
+        }
+        Self(passed)
+    }
+
+    pub fn any(self, test: impl FnMut(usize) -> bool) -> bool {
+        self.iter().any(test)
+    }
+
+    pub fn all(self, test: impl FnMut(usize) -> bool) -> bool {
+        self.iter().all(test)
+    }
+}
+
+impl BitOr for EventSet {
+    type Output = Self;
+
+    fn bitor(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+}
+
+impl BitOrAssign for EventSet {
+    fn bitor_assign(&mut self, other: Self) {
+        self.0 |= other.0;
+    }
+}
+
+impl BitAnd for EventSet {
+    type Output = Self;
+
+    fn bitand(self, other: Self) -> Self {
+        Self(self.0 & other.0)
+    }
+}
+
+impl Sub for EventSet {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        Self(self.0 & !other.0)
+    }
+}
+
+/// The lower and upper bound of a set of events. `may` contains `must`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Known {
+    pub must: EventSet,
+    pub may: EventSet,
+}
+
+impl Known {
+    pub fn add(&mut self, events: EventSet) {
+        self.must |= events;
+        self.may |= events;
+    }
+}
+
+/// What a replica knows of one item, and the time on its clock.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Viewpoint {
+    pub known: Known,
+    pub clock: u64,
+}

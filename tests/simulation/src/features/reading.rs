@@ -1,0 +1,171 @@
+//! The section "Types" of the guarantees: which values can result from the fates of the writes.
+
+use std::ops::RangeInclusive;
+
+use dayfly_core::cell::DataType;
+use serde_json::Value;
+
+use super::item::{Fates, Judge, NEVER, OFF, ON};
+use super::knowledge::EventSet;
+use super::report::Rule;
+
+/// The amounts of a counter are the powers of this, so that its value shows how often each counts.
+pub const RADIX: i64 = 4;
+/// Longer than any TTL of a run.
+const HORIZON_MS: u64 = 3_600_000;
+
+/// A broken rule, with the write that shows it.
+pub type Mismatch = (Rule, Option<usize>);
+
+impl Judge<'_> {
+    /// Checks the value of the item, which is `null` if it is absent.
+    pub fn check(&self, fates: &Fates, value: &Value) -> Result<(), Mismatch> {
+        use DataType::*;
+        let (leaf, all) = (self.item.address.leaf, self.item.writes);
+        let malformed = (Rule::ValueWasWritten, None);
+        let with = |wanted: i64| all.filter(|write| self.value(write) == wanted);
+        let number = || value.as_i64().ok_or(malformed);
+        // Returns the writes with this value, of which one has to be possible.
+        let shown = |wanted: i64| self.check_possible(fates, with(wanted)).map(|()| with(wanted));
+        // The writes that can be live if the item has this value.
+        let compatible = match leaf {
+            RwSet | TwoPSet if value.is_null() && !(with(OFF) & fates.possible).is_empty() => all,
+            GCounter | PnCounter | LexCounter | BCounter => return self.check_counter(fates, value),
+            _ if value.is_null() => EventSet::default(),
+            GSet | OrSet | RwSet | TwoPSet => shown(ON)?,
+            EwFlag | DwFlag => {
+                let is_enabled = value.as_bool().ok_or(malformed)?;
+                let writes = shown(if is_enabled { ON } else { OFF })?;
+                if is_enabled == (leaf == EwFlag) { all } else { writes }
+            }
+            LwwRegister | IVar | MaxRegister | MinRegister => {
+                let winner = (shown(number()?)? & fates.possible).iter().next().ok_or(malformed)?;
+                all.filter(|write| match leaf {
+                    LwwRegister => !self.precedes(winner, write),
+                    IVar => !self.precedes(write, winner),
+                    MaxRegister => self.value(write) <= self.value(winner),
+                    _ => self.value(write) >= self.value(winner),
+                })
+            }
+            MvRegister => {
+                let mut writes = EventSet::default();
+                for element in value.as_array().ok_or(malformed)? {
+                    writes |= shown(element.as_i64().ok_or(malformed)?)?;
+                }
+                writes
+            }
+            other => unreachable!("{other:?} is not the type of an item"),
+        };
+        let lost = (fates.required - compatible).iter().find(|write| {
+            let group = self.with_successors(*write);
+            (group & fates.possible & compatible).is_empty()
+                && (group & fates.at_risk).is_empty()
+                && !self.may_overwrite_each_other(group)
+        });
+        lost.map_or(Ok(()), |write| Err((self.rule_for_loss(), Some(write))))
+    }
+
+    /// Whether a retry may have overwritten a write that had overwritten its first attempt.
+    fn may_overwrite_each_other(&self, group: EventSet) -> bool {
+        group.any(|retry| {
+            let first = self.attempts(retry) - EventSet::of(retry);
+            let overwritten = self.event(retry).unexpired.may - first;
+            overwritten.any(|write| !(self.event(write).seen.may & first).is_empty())
+        })
+    }
+
+    fn check_possible(&self, fates: &Fates, writes: EventSet) -> Result<(), Mismatch> {
+        if !(writes & fates.possible).is_empty() {
+            return Ok(());
+        }
+        let latest = (writes & self.known.may).iter().max_by_key(|write| self.attempts(*write).len());
+        Err((latest.map_or(Rule::ValueWasWritten, |write| self.rule_against(fates, write)), latest))
+    }
+
+    /// One attempt of each write that the replica may have.
+    fn distinct_writes(&self) -> EventSet {
+        (self.item.writes & self.known.may).filter(|write| self.attempts(write).iter().next() == Some(write))
+    }
+
+    /// How often a counter may contain the amount of this write.
+    fn multiplicity(&self, fates: &Fates, write: usize) -> RangeInclusive<i64> {
+        let attempts = self.attempts(write);
+        let most = if self.known.must.contains(attempts) { 1 } else { attempts.len() as i64 };
+        i64::from(fates.required.has(write))..=if fates.possible.has(write) { most } else { 0 }
+    }
+
+    /// The sums that a counter may have.
+    pub fn sum_range(&self, fates: &Fates) -> RangeInclusive<i64> {
+        let (mut low, mut high) = (0, 0);
+        for write in self.distinct_writes().iter() {
+            let times = self.multiplicity(fates, write);
+            let ends = [times.start(), times.end()].map(|times| times * self.value(write));
+            low += ends[0].min(ends[1]);
+            high += ends[0].max(ends[1]);
+        }
+        low..=high
+    }
+
+    fn check_counter(&self, fates: &Fates, value: &Value) -> Result<(), Mismatch> {
+        if self.has_open_deletion_race() {
+            return Ok(());
+        }
+        let sum = if value.is_null() { 0 } else { value.as_i64().ok_or((Rule::ValueWasWritten, None))? };
+        if self.item.address.leaf != DataType::BCounter {
+            self.check_amounts(fates, sum)?;
+        } else if value.is_null() && !fates.required.is_empty() {
+            return Err((self.rule_for_loss(), fates.required.iter().next()));
+        } else if !fates.possible.is_empty() {
+            // The amounts of a bounded counter are small, so that it runs out. A debt reads as 0.
+            let range = self.sum_range(fates);
+            if sum < *range.start() || sum > *range.end().max(&0) {
+                return Err((self.likely_rule(fates), None));
+            }
+        }
+        if value.is_null() { Ok(()) } else { self.check_possible(fates, self.item.writes) }
+    }
+
+    /// The most likely cause of a wrong sum that cannot be traced to a write.
+    fn likely_rule(&self, fates: &Fates) -> Rule {
+        if !fates.expired.is_empty() {
+            Rule::AbsentAfterDeadline
+        } else if self.has_passed_deadline() {
+            Rule::ExtensionKeepsValue
+        } else if let Some(write) = fates.removed.iter().max_by_key(|write| self.attempts(*write).len()) {
+            self.rule_against(fates, write)
+        } else if self.distinct_writes() != self.item.writes {
+            Rule::CountsOnce
+        } else {
+            Rule::WriteSurvives
+        }
+    }
+
+    /// Takes the sum apart, from the smallest amount up. A write has at most three attempts.
+    fn check_amounts(&self, fates: &Fates, mut sum: i64) -> Result<(), Mismatch> {
+        let mut writes: Vec<usize> = self.distinct_writes().iter().collect();
+        writes.sort_by_key(|write| self.value(*write).abs());
+        for write in writes {
+            let (amount, allowed) = (self.value(write), self.multiplicity(fates, write));
+            if sum % amount != 0 {
+                break;
+            }
+            let times = (sum / amount).rem_euclid(RADIX);
+            sum -= times * amount;
+            if times < *allowed.start() {
+                return Err((self.rule_for_loss(), Some(write)));
+            } else if times > *allowed.end() {
+                let rule = if fates.possible.has(write) { Rule::CountsOnce } else { self.rule_against(fates, write) };
+                return Err((rule, Some(write)));
+            }
+        }
+        if sum == 0 { Ok(()) } else { Err((Rule::ValueWasWritten, None)) }
+    }
+
+    /// Whether a key that is present can have this deadline.
+    pub fn allows_deadline(&self, fates: &Fates, deadline: u64) -> bool {
+        let just_before = Self { clock: (deadline - 1).min(self.clock + HORIZON_MS), ..*self };
+        let was_set =
+            deadline == NEVER || (self.item.ttls & self.known.may).any(|ttl| self.item.deadline(ttl) == deadline);
+        self.has_open_deletion_race() || (was_set && fates.possible.any(|write| !just_before.must_be_expired(write)))
+    }
+}

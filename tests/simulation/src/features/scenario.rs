@@ -1,0 +1,307 @@
+//! The course of one seed, and the loop over many.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use anyhow::{Context, Result};
+use dayfly_core::cell::DataType;
+use dayfly_core::http::{Request, Response};
+use serde_json::Value;
+
+use super::checks::Trigger;
+use super::faults::{Checkpoint, Member};
+use super::item::{Item, Judge, Limits, NEVER};
+use super::key::Key;
+use super::knowledge::{EventSet, Viewpoint};
+use super::report::{Report, Rule};
+use super::writes::{Attempt, ClientRequest, Observation};
+use crate::chance::Chance;
+use crate::client::get_request;
+use crate::cluster::Cluster;
+use crate::drawn::pick;
+use crate::life::{CoreMaker, Maker};
+use crate::node::{NodeId, Phase};
+use crate::plan::Plan;
+
+const STEPS: u64 = 160;
+const KEYS: usize = 6;
+/// The key that triggers wait for: a `gcounter` without TTLs or removals.
+pub const LEVEL: usize = 0;
+
+/// The state of one seed.
+pub struct Scenario<'m> {
+    pub seed: u64,
+    pub cluster: Cluster<'m>,
+    pub rng: Chance,
+    pub limits: Limits,
+    pub report: Report,
+    pub keys: Vec<Key>,
+    pub items: Vec<Item>,
+    /// The key that most requests go to at the moment, so that they interact.
+    pub focus: usize,
+    pub requests: Vec<ClientRequest>,
+    /// Decrements that wait for a lease.
+    pub held: Vec<Attempt>,
+    /// The last read of each key that can serve as `dayfly-observed`.
+    pub observations: BTreeMap<usize, Observation>,
+    pub triggers: Vec<Trigger>,
+    /// Indexed like the nodes of the cluster.
+    pub members: Vec<Member>,
+    /// The replica that is never stopped, and is away only briefly.
+    pub anchor: NodeId,
+    /// For each item, the events that may have reached the broker.
+    pub published: Vec<EventSet>,
+    pub checkpoints: Vec<Checkpoint>,
+    /// Whether a replica of the earlier version may still be a member.
+    pub is_mixed: bool,
+    /// When the upgrade was complete, or 0.
+    pub upgraded_at: u64,
+    /// Whether the broker loses frames.
+    pub is_lossy: bool,
+    /// What happened, with the key that it concerns, if only one.
+    log: Vec<(Option<usize>, String)>,
+    started_at: u64,
+}
+
+/// Runs the seeds on all cores.
+///
+/// With `earlier`, each cluster starts with replicas of that version, runs both for a third
+/// of the steps, and then completes the upgrade.
+pub fn run_seeds(seeds: Range<u64>, earlier: Option<&dyn Maker>) -> Report {
+    let next = AtomicU64::new(seeds.start);
+    let work = || {
+        let mut report = Report::default();
+        let taken = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        taken.take_while(|seed| seeds.contains(seed)).for_each(|seed| report.merge(run_seed(seed, earlier)));
+        report
+    };
+    std::thread::scope(|scope| {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
+        let mut report = Report::default();
+        threads.into_iter().for_each(|thread| report.merge(thread.join().expect("each seed catches its panics")));
+        report
+    })
+}
+
+fn run_seed(seed: u64, earlier: Option<&dyn Maker>) -> Report {
+    let mut scenario = Scenario::new(seed, earlier);
+    match catch_unwind(AssertUnwindSafe(|| scenario.run())) {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => {
+            let rule = error.downcast_ref::<NotConverged>().map_or(Rule::NoCrash, |_| Rule::Convergence);
+            scenario.violate(rule, None, &format!("{error:#}"));
+        }
+        Err(_) => scenario.violate(Rule::NoCrash, None, "a call panicked"),
+    }
+    scenario.report
+}
+
+/// Marks the error that ends a seed whose replicas do not converge.
+#[derive(Debug)]
+pub struct NotConverged;
+
+impl std::fmt::Display for NotConverged {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("the replicas do not converge")
+    }
+}
+
+fn draw_plan(rng: &mut Chance) -> Plan {
+    let mut draw = |choices: &[u64]| pick(rng, choices);
+    let mut plan = Plan {
+        folds: true,
+        is_faithful: true,
+        lease_ms: 10_000,
+        loss: draw(&[0, 0, 0, 30]),
+        duplication: draw(&[0, 200]),
+        lateness: draw(&[0, 100]),
+        late_ms: 200,
+        failure: draw(&[0, 0, 30]),
+        publish_ms: draw(&[0, 5]),
+        confirm_ms: draw(&[2, 40]),
+        batch: draw(&[1, 300]),
+        ..Plan::calm()
+    };
+    plan.config.retention_ms = draw(&[30_000, 60_000, 60_000, plan.config.retention_ms]);
+    plan.config.combine_above = draw(&[32, 32, 32, 1]) as u32;
+    plan.config.burst_ms = draw(&[0, 5, 100]) as u32;
+    plan.config.log_bytes = draw(&[0, 0, 0, 16 << 20]);
+    plan.config.bootstrap_ms = 60_000;
+    plan
+}
+
+impl<'m> Scenario<'m> {
+    fn new(seed: u64, earlier: Option<&'m dyn Maker>) -> Self {
+        let mut rng = Chance::new(seed, "features");
+        let plan = draw_plan(&mut rng);
+        let limits = Limits { skew_ms: pick(&mut rng, &[0, 0, 400]), retention_ms: plan.config.retention_ms };
+        let (mut keys, mut items) = (Vec::new(), Vec::new());
+        let level = Key::draw(&mut rng, LEVEL, DataType::GCounter, &mut items);
+        keys.push(Key { has_ttls: false, has_removals: false, ..level });
+        while keys.len() < KEYS {
+            let common = [DataType::PnCounter, DataType::BCounter, DataType::Map];
+            let types: &[DataType] = if keys.len() == 1 { &common } else { &DataType::ALL };
+            let data_type = pick(&mut rng, types);
+            // The bound of a `bcounter` rests on a broker that loses no confirmed frame.
+            if data_type != DataType::BCounter || plan.loss == 0 {
+                keys.push(Key::draw(&mut rng, keys.len(), data_type, &mut items));
+            }
+        }
+        let is_lossy = plan.loss > 0;
+        let cluster = Cluster::new(seed, plan, earlier.unwrap_or(&CoreMaker));
+        Self {
+            seed,
+            started_at: cluster.now,
+            cluster,
+            rng,
+            limits,
+            report: Report { seeds: 1, ..Report::default() },
+            published: vec![EventSet::default(); items.len()],
+            keys,
+            items,
+            focus: 1,
+            requests: Vec::new(),
+            held: Vec::new(),
+            observations: BTreeMap::new(),
+            triggers: Vec::new(),
+            members: Vec::new(),
+            anchor: NodeId(0),
+            checkpoints: Vec::new(),
+            is_mixed: earlier.is_some(),
+            upgraded_at: 0,
+            is_lossy,
+            log: Vec::new(),
+        }
+    }
+
+    fn run(&mut self) -> Result<()> {
+        for _ in 0..3 {
+            self.start_replica(None)?;
+            self.pass(200)?;
+        }
+        self.define_views()?;
+        self.converge()?;
+        if self.is_mixed {
+            self.cluster.maker = &CoreMaker;
+            self.upgrade(NodeId(2))?;
+        }
+        for step in 0..STEPS {
+            if self.is_mixed && step == STEPS / 3 {
+                self.complete_upgrade()?;
+            }
+            self.step()?;
+        }
+        self.converge()?;
+        self.raise_level()?;
+        self.cluster.plan.quieten();
+        // Long enough for expired items to be freed, and then for the last writers to be folded.
+        for pause_ms in [5_000, 25_000, 70_000] {
+            self.pass(pause_ms)?;
+            self.converge()?;
+        }
+        self.check_triggers(self.anchor, true)
+    }
+
+    fn step(&mut self) -> Result<()> {
+        self.end_faults(self.cluster.now)?;
+        if self.rng.below(5) == 0 {
+            self.focus = self.rng.below(KEYS as u64) as usize;
+        }
+        let awake = self.cluster.in_phase(Phase::Awake);
+        if awake.is_empty() {
+            return self.pass(500);
+        }
+        let node = pick(&mut self.rng, &awake);
+        match self.rng.below(100) {
+            0..50 => self.send_new_request(node)?,
+            50..60 => self.retry_some_request(node)?,
+            60..64 => self.read_key(node, self.focus)?,
+            64..68 => self.check_all(node)?,
+            68..75 => return self.pass_to_next_deadline(node),
+            75..86 => self.begin_fault(node)?,
+            86..89 => self.stop_replica(node)?,
+            89..93 => self.add_replica()?,
+            93..95 => self.save_checkpoint(node)?,
+            95..97 => self.define_trigger(node)?,
+            97 => self.reuse_idempotency_key(node)?,
+            _ => self.converge()?,
+        }
+        let longest_ms = pick(&mut self.rng, &[1, 10, 300, 300, 300, 1_000, 1_000, 5_000]);
+        let pause_ms = self.rng.below(longest_ms);
+        self.pass(pause_ms)
+    }
+
+    /// Advances to just before, at or just after a deadline of the key in focus, and uses the key.
+    fn pass_to_next_deadline(&mut self, node: NodeId) -> Result<()> {
+        let clock = self.clock(node);
+        let events = self.keys[self.focus].items.iter().flat_map(|item| &self.items[*item].events);
+        let next = events.filter_map(|event| event.deadline).filter(|at| (clock + 1..NEVER).contains(at)).min();
+        let Some(deadline) = next else { return Ok(()) };
+        let offset_ms = pick(&mut self.rng, &[-600, -1, 0, 0, 300, 900, 3_000]);
+        self.pass((deadline - clock).saturating_add_signed(offset_ms))?;
+        if self.cluster.node(node).phase != Phase::Awake {
+            return Ok(());
+        }
+        if self.rng.below(2) == 0 { self.check_all(node) } else { self.send_new_request(node) }
+    }
+
+    pub fn clock(&self, node: NodeId) -> u64 {
+        self.cluster.node(node).clock(self.cluster.now).0
+    }
+
+    pub fn viewpoint(&self, node: NodeId, item: usize) -> Viewpoint {
+        Viewpoint { known: self.members[node.0].known[item], clock: self.clock(node) }
+    }
+
+    pub fn judge(&self, node: NodeId, item: usize) -> Judge<'_> {
+        self.items[item].judge(self.limits, self.viewpoint(node, item))
+    }
+
+    /// Sends a request, and returns the response with its body, which is `null` if it is empty.
+    pub fn send(&mut self, node: NodeId, request: &Request) -> Result<(Response, Value)> {
+        let response = self.cluster.ask(node, request)?;
+        self.notice_reset(node);
+        if response.body.is_empty() {
+            return Ok((response, Value::Null));
+        }
+        let body = serde_json::from_slice(&response.body).context("a response is not JSON")?;
+        Ok((response, body))
+    }
+
+    pub fn get(&mut self, node: NodeId, path: &str, query: &str) -> Result<Value> {
+        Ok(self.send(node, &Request { query: query.into(), ..get_request(path) })?.1)
+    }
+
+    /// Milliseconds since the start of the seed.
+    pub fn elapsed(&self, at: u64) -> i64 {
+        at as i64 - self.started_at as i64
+    }
+
+    pub fn note(&mut self, key: Option<usize>, text: String) {
+        self.cluster.tell(|| text.clone());
+        self.log.push((key, format!("{:>8} {text}", self.elapsed(self.cluster.now))));
+    }
+
+    /// Records a violation with the history of its key and all faults.
+    pub fn violate(&mut self, rule: Rule, key: Option<usize>, problem: &str) {
+        let plan = &self.cluster.plan;
+        let mut text = format!(
+            "at {} ms, {problem}\n  {:?}, loss {}, publish failures {}, combining above {}, log {}",
+            self.elapsed(self.cluster.now),
+            self.limits,
+            self.is_lossy,
+            plan.failure,
+            plan.config.combine_above,
+            plan.config.log_bytes > 0,
+        );
+        for (_, line) in self.log.iter().filter(|(concerned, _)| concerned.is_none() || *concerned == key) {
+            write!(text, "\n{line}").expect("writing to a string cannot fail");
+        }
+        self.cluster.tell(|| format!("{rule:?} is broken: {problem}"));
+        self.report.violations.entry(rule).or_default().entry(self.seed).or_insert(text);
+    }
+}

@@ -1,0 +1,487 @@
+//! Random write requests and their retries, and the events that their responses reveal.
+
+use anyhow::Result;
+use dayfly_core::cell::DataType;
+use dayfly_core::http::Request;
+use serde_json::{Value, json};
+
+use super::faults::Fault;
+use super::item::{Event, NEVER, OFF, ON};
+use super::key::is_counter;
+use super::knowledge::{EventSet, Viewpoint};
+use super::reading::RADIX;
+use super::report::{Rule, Situation};
+use super::scenario::{LEVEL, Scenario};
+use crate::client::header;
+use crate::drawn::pick;
+use crate::node::{NodeId, Phase};
+
+/// The most values that an item gets. The amounts of a counter then stay below 2^48.
+const MAX_VALUES: u32 = 24;
+/// The most attempts of a request that can write. It is less than `RADIX`.
+const MAX_ATTEMPTS: usize = 3;
+
+#[derive(Clone, Copy, Debug)]
+enum Ttl {
+    In(u64),
+    At(u64),
+    Never,
+}
+
+/// One operation of a request.
+#[derive(Clone, Debug)]
+struct Operation {
+    key: usize,
+    items: Vec<usize>,
+    /// As in [`Event::value`].
+    value: Option<i64>,
+    ttl: Option<Ttl>,
+    json: Value,
+}
+
+/// A read whose context a removal can send as `dayfly-observed`.
+#[derive(Clone, Debug)]
+pub struct Observation {
+    pub context: String,
+    /// For each item of the run.
+    pub viewpoints: Vec<Viewpoint>,
+    pub at: u64,
+}
+
+/// A write request, which may be sent several times.
+#[derive(Clone, Debug)]
+pub struct ClientRequest {
+    http: Request,
+    operations: Vec<Operation>,
+    observation: Option<Observation>,
+    is_retryable: bool,
+}
+
+/// A request at one replica.
+#[derive(Clone, Debug)]
+pub struct Attempt {
+    pub node: NodeId,
+    request: usize,
+    lease: Option<String>,
+    /// The node's `tick_order` at the last repetition. It changes with each call.
+    asked: u64,
+}
+
+pub fn json_request(method: &str, path: &str, body: &Value) -> Request {
+    Request { method: method.into(), path: path.into(), body: body.to_string().into_bytes(), ..Request::default() }
+}
+
+impl Scenario<'_> {
+    pub fn send_new_request(&mut self, node: NodeId) -> Result<()> {
+        let mut keys = vec![self.focus];
+        if self.rng.below(6) == 0 {
+            keys.push((self.focus + 1) % self.keys.len());
+        }
+        // One value is left for `raise_level`.
+        keys.retain(|key| {
+            self.has_room(*key, 8)
+                && self.keys[*key].items.iter().all(|it| self.items[*it].values_drawn < MAX_VALUES - 1)
+        });
+        let operations: Vec<Operation> = keys.into_iter().map(|key| self.draw_operation(node, key)).collect();
+        if operations.is_empty() {
+            return Ok(());
+        }
+        let request = self.add_request(operations);
+        self.attempt(Attempt { node, request, lease: None, asked: 0 })?;
+        // A client times out at a disconnected replica, and tries another one.
+        let is_timeout = self.members[node.0].fault.is_some();
+        if self.requests[request].is_retryable && self.rng.below(12) < if is_timeout { 8 } else { 1 } {
+            let other = pick(&mut self.rng, &self.cluster.in_phase(Phase::Awake));
+            self.report.count(Situation::RetryAfterTimeout, is_timeout && other != node);
+            self.retry(other, request)?;
+        }
+        Ok(())
+    }
+
+    /// Increments the key that triggers wait for by more than all earlier increments together.
+    pub fn raise_level(&mut self) -> Result<()> {
+        let operation = self.draw_operation(self.anchor, LEVEL);
+        let request = self.add_request(vec![operation]);
+        self.attempt(Attempt { node: self.anchor, request, lease: None, asked: 0 })
+    }
+
+    fn has_room(&self, key: usize, events: usize) -> bool {
+        self.keys[key].items.iter().all(|item| self.items[*item].events.len() + events < EventSet::CAPACITY)
+    }
+
+    fn draw_operation(&mut self, node: NodeId, key: usize) -> Operation {
+        let item = pick(&mut self.rng, &self.keys[key].items);
+        if self.keys[key].has_removals && self.rng.below(4) == 0 {
+            return self.draw_removal(key, item);
+        }
+        let (value, mut json) = self.draw_value(item);
+        let address = self.items[item].address.clone();
+        // The guarantees do not say whether an addition that has no effect sets a TTL.
+        let is_final =
+            address.leaf == DataType::TwoPSet && self.items[item].events.iter().any(|it| it.value == Some(OFF));
+        let ttl = (self.keys[key].has_ttls && !is_final).then(|| self.draw_ttl(node)).flatten();
+        let member = ttl.map(|ttl| match ttl {
+            Ttl::In(ms) => ("expires_in", json!(ms as f64 / 1_000.0)),
+            Ttl::At(at) => ("expires_at", json!(at)),
+            Ttl::Never => ("expires_in", Value::Null),
+        });
+        // The TTL of a map's field can also stand beside `update`.
+        let is_outside =
+            self.keys[key].data_type == DataType::Map && address.fields.len() == 1 && self.rng.below(2) == 0;
+        if let Some((name, ttl)) = member.clone().filter(|_| !is_outside) {
+            json[name] = ttl;
+        }
+        json = self.keys[key].wrap(&address.fields, json);
+        if let Some((name, ttl)) = member.filter(|_| is_outside) {
+            json[name] = ttl;
+        }
+        Operation { key, items: vec![item], value: Some(value), ttl, json }
+    }
+
+    fn draw_value(&mut self, item: usize) -> (i64, Value) {
+        use DataType::*;
+        let item = &mut self.items[item];
+        let (number, is_negative) = (item.values_drawn, self.rng.below(3) == 0);
+        item.values_drawn += 1;
+        let (elements, serial) = (json!([item.address.element]), i64::from(number) + 1);
+        let count = |amount: i64| (amount, json!({ if amount < 0 { "decrement" } else { "increment" }: amount.abs() }));
+        let set = |value: i64| (value, json!({ "set": value }));
+        // Most values beat all earlier ones.
+        let extreme = if is_negative { serial } else { 100 + serial };
+        match item.address.leaf {
+            BCounter => count(pick(&mut self.rng, &[2, 3, 5, 7, -1, -2, -3, -4, -6])),
+            PnCounter | LexCounter if is_negative => count(-RADIX.pow(number)),
+            GCounter | PnCounter | LexCounter => count(RADIX.pow(number)),
+            RwSet | TwoPSet if is_negative => (OFF, json!({ "remove": elements })),
+            GSet | OrSet | RwSet | TwoPSet => (ON, json!({ "add": elements })),
+            EwFlag | DwFlag if is_negative => (OFF, json!({ "disable": true })),
+            EwFlag | DwFlag => (ON, json!({ "enable": true })),
+            LwwRegister | MvRegister | IVar => set(serial),
+            MaxRegister => set(extreme),
+            MinRegister => set(-extreme),
+            other => unreachable!("{other:?} is not the type of an item"),
+        }
+    }
+
+    fn draw_ttl(&mut self, node: NodeId) -> Option<Ttl> {
+        let ms = pick(&mut self.rng, &[500, 2_000, 4_000, 4_000, 8_000, 15_000, 40_000]) + 125 * self.rng.below(8);
+        match self.rng.below(16) {
+            0..6 => None,
+            6..12 => Some(Ttl::In(ms)),
+            12..15 => Some(Ttl::At(self.clock(node) + ms)),
+            _ => Some(Ttl::Never),
+        }
+    }
+
+    /// Removes the item as an element, with one of the fields around it, or with the whole key.
+    fn draw_removal(&mut self, key: usize, item: usize) -> Operation {
+        let (address, owner) = (&self.items[item].address, &self.keys[key]);
+        let (items, json) = if address.leaf == DataType::OrSet && self.rng.below(3) > 0 {
+            (vec![item], owner.wrap(&address.fields, json!({ "remove": [address.element] })))
+        } else if owner.data_type == DataType::Map && self.rng.below(3) > 0 {
+            let depth = self.rng.below(address.fields.len() as u64) as usize;
+            let is_inside = |other: &usize| self.items[*other].address.fields.starts_with(&address.fields[..=depth]);
+            let json = owner.wrap(&address.fields[..depth], json!({ "remove": [address.fields[depth].0] }));
+            (owner.items.iter().copied().filter(is_inside).collect(), json)
+        } else {
+            (owner.items.clone(), json!({ "delete": true }))
+        };
+        Operation { key, items, value: None, ttl: None, json }
+    }
+
+    fn add_request(&mut self, operations: Vec<Operation>) -> usize {
+        let mut http = match &operations[..] {
+            [only] if only.json["delete"] == true => {
+                Request { method: "DELETE".into(), path: self.keys[only.key].path(), ..Request::default() }
+            }
+            [only] => json_request("POST", &self.keys[only.key].path(), &only.json),
+            several => {
+                let addressed = several.iter().map(|Operation { key, json, .. }| {
+                    let mut json = json.clone();
+                    json["type"] = self.keys[*key].data_type.name().into();
+                    json["key"] = self.keys[*key].name.as_str().into();
+                    json
+                });
+                json_request("POST", "/v1/batch", &addressed.collect())
+            }
+        };
+        let observation = match &operations[..] {
+            [only] if only.value.is_none() && self.rng.below(2) == 0 => self.observations.get(&only.key).cloned(),
+            _ => None,
+        };
+        http.headers.extend(observation.iter().map(|it| ("dayfly-observed".into(), it.context.clone())));
+        let is_retryable = self.keys[operations[0].key].has_retries && self.rng.below(4) > 0;
+        if is_retryable {
+            http.headers.push(("idempotency-key".into(), format!("request-{}", self.requests.len())));
+        }
+        self.requests.push(ClientRequest { http, operations, observation, is_retryable });
+        self.requests.len() - 1
+    }
+
+    /// Retries a recent request or one of any age.
+    pub fn retry_some_request(&mut self, node: NodeId) -> Result<()> {
+        let retryable: Vec<usize> = (0..self.requests.len()).filter(|it| self.requests[*it].is_retryable).collect();
+        let count = pick(&mut self.rng, &[3, usize::MAX]).min(retryable.len());
+        if count == 0 {
+            return Ok(());
+        }
+        let request = pick(&mut self.rng, &retryable[retryable.len() - count..]);
+        self.retry(node, request)
+    }
+
+    fn retry(&mut self, node: NodeId, request: usize) -> Result<()> {
+        let operations = &self.requests[request].operations;
+        let (item, attempts) = self.attempts_of(request);
+        let held = self.held.iter().filter(|attempt| attempt.request == request).count();
+        if attempts.len() + held >= MAX_ATTEMPTS || !operations.iter().all(|it| self.has_room(it.key, 8)) {
+            return Ok(());
+        }
+        if let Some(first) = attempts.iter().next() {
+            let is_removed = self.judge(node, item).fates().removed.has(first);
+            let is_folded = self.members[self.anchor.0].folded_until > self.items[item].events[first].clock;
+            let is_over = self.is_past_deadline(node, request);
+            self.report.count(Situation::RetryAfterRemoval, is_removed);
+            self.report.count(Situation::RetryAfterFolding, is_folded);
+            self.report.count(Situation::RetryAfterDeadline, is_over);
+            self.report.count(Situation::RetryWhileBootstrapping, !self.members[node.0].is_complete);
+        }
+        self.attempt(Attempt { node, request, lease: None, asked: 0 })
+    }
+
+    /// One item of the request, and the attempts that it has recorded.
+    fn attempts_of(&self, request: usize) -> (usize, EventSet) {
+        let item = self.requests[request].operations[0].items[0];
+        (item, self.items[item].attempts_of(request))
+    }
+
+    fn is_past_deadline(&self, node: NodeId, request: usize) -> bool {
+        self.requests[request].operations.iter().any(|it| matches!(it.ttl, Some(Ttl::At(at)) if at <= self.clock(node)))
+    }
+
+    /// Repeats the requests that wait for a lease, as a host does after each call.
+    pub fn repeat_held_requests(&mut self) -> Result<()> {
+        if self.held.is_empty() {
+            return Ok(());
+        }
+        let cluster = &self.cluster;
+        let is_awake = |attempt: &Attempt| cluster.node(attempt.node).phase == Phase::Awake;
+        let is_due =
+            |attempt: &mut Attempt| is_awake(attempt) && cluster.node(attempt.node).tick_order != attempt.asked;
+        for attempt in self.held.extract_if(.., is_due).collect::<Vec<_>>() {
+            self.attempt(attempt)?;
+            self.widen_upper_bounds();
+        }
+        for attempt in self.held.iter_mut().filter(|it| self.cluster.node(it.node).phase == Phase::Awake) {
+            attempt.asked = self.cluster.node(attempt.node).tick_order;
+        }
+        Ok(())
+    }
+
+    fn attempt(&mut self, Attempt { node, request, lease, .. }: Attempt) -> Result<()> {
+        let mut http = self.requests[request].http.clone();
+        http.headers.extend(lease.map(|lease| ("dayfly-lease".into(), lease)));
+        let (response, body) = self.send(node, &http)?;
+        if let Some(lease) = header(&response, "dayfly-lease") {
+            let asked = self.cluster.node(node).tick_order;
+            self.held.push(Attempt { node, request, lease: Some(lease.into()), asked });
+            return Ok(());
+        }
+        let (item, attempts) = self.attempts_of(request);
+        let is_known = !(attempts & self.members[node.0].known[item].must).is_empty();
+        let code = body["error"]["code"].as_str().unwrap_or_default();
+        let operations = self.requests[request].operations.clone();
+        for operation in &operations {
+            let outcome = if code.is_empty() { body["value"].to_string() } else { code.into() };
+            let text = self.describe(node, request, operation);
+            self.note(Some(operation.key), format!("{text} -> {} {outcome}", response.status));
+        }
+        match response.status {
+            200 | 204 if is_known => {}
+            200 | 204 => operations.iter().for_each(|operation| self.record(node, request, operation)),
+            503 if code == "not_yet" || code == "no_rights" => {}
+            _ => self.check_rejection(node, request, code, is_known),
+        }
+        self.check_deadline_is_ahead(node, operations[0].key, &body);
+        operations.iter().try_for_each(|operation| self.read_key(node, operation.key))
+    }
+
+    fn describe(&self, node: NodeId, request: usize, operation: &Operation) -> String {
+        let ClientRequest { observation, is_retryable, operations, .. } = &self.requests[request];
+        let mut text = format!("r{} request {request} {}", node.0, operation.json);
+        if let Some(deadline) = self.deadline(node, operation).filter(|deadline| *deadline != NEVER) {
+            text += &format!(", deadline {}", self.elapsed(deadline));
+        }
+        if let Some(observation) = observation {
+            text += &format!(", observed at {}", self.elapsed(observation.at));
+        }
+        text += if operations.len() > 1 { ", in a batch" } else { "" };
+        text + if *is_retryable { ", with a key" } else { "" }
+    }
+
+    fn deadline(&self, node: NodeId, operation: &Operation) -> Option<u64> {
+        let deadline = operation.ttl.map(|ttl| match ttl {
+            Ttl::In(ms) => self.clock(node) + ms,
+            Ttl::At(at) => at,
+            Ttl::Never => NEVER,
+        });
+        // An `ivar` has the TTL of the claim that won, even if that is none.
+        let is_claim = operation.value.is_some() && self.items[operation.items[0]].address.leaf == DataType::IVar;
+        deadline.or(is_claim.then_some(NEVER))
+    }
+
+    /// Adds a successful attempt to the history of its items.
+    fn record(&mut self, node: NodeId, request: usize, operation: &Operation) {
+        let deadline = self.deadline(node, operation);
+        for &index in &operation.items {
+            let observation = self.requests[request].observation.as_ref();
+            let viewpoint = observation.map_or(self.viewpoint(node, index), |it| it.viewpoints[index]);
+            let (item, seen) = (&self.items[index], viewpoint.known);
+            let judge = item.judge(self.limits, viewpoint);
+            let (fates, mut unexpired) = (judge.fates(), seen);
+            unexpired.may = seen.may - fates.expired;
+            unexpired.must =
+                (seen.must & unexpired.may).filter(|it| judge.attempts(it).all(|it| !judge.may_be_expired(it)));
+            let may_be_redundant = operation.value.is_some_and(|value| {
+                (fates.possible - item.attempts_of(request)).any(|other| match item.address.leaf {
+                    DataType::GSet | DataType::TwoPSet => judge.value(other) <= value,
+                    DataType::MaxRegister => judge.value(other) >= value,
+                    DataType::MinRegister => judge.value(other) <= value,
+                    _ => false,
+                })
+            });
+            let event = Event {
+                request,
+                attempts: EventSet::default(),
+                value: operation.value,
+                deadline,
+                node,
+                at: self.cluster.now,
+                clock: self.clock(node),
+                seen,
+                unexpired,
+                may_be_redundant,
+                synced_at: self.members[node.0].synced_at.min(observation.map_or(NEVER, |it| it.at)),
+                delivered_at: NEVER,
+                met: EventSet::default(),
+                known_at_stop: None,
+            };
+            let is_retry = !item.attempts_of(request).is_empty();
+            if !is_retry {
+                self.count_situations(index, &event);
+                self.check_precondition(node, index, operation.value);
+            }
+            self.items[index].has_weak_rules |= is_retry && self.is_mixed;
+            let added = self.items[index].push(event);
+            self.members[node.0].known[index].add(added);
+        }
+        self.members[node.0].digest.clear();
+        self.members[node.0].is_confirmed = false;
+    }
+
+    fn count_situations(&mut self, index: usize, event: &Event) {
+        let item = &self.items[index];
+        let is_recent = |ttl| event.clock.checked_sub(item.deadline(ttl)).is_some_and(|ms| ms < 1_000);
+        let is_just_after =
+            event.value.is_some() && ((item.ttls & event.seen.must) - event.unexpired.may).any(is_recent);
+        let current = (item.ttls & event.unexpired.must).iter().last().map(|ttl| item.deadline(ttl));
+        let change = current.zip(event.deadline);
+        let is_observed = self.requests[event.request].observation.is_some();
+        let has_later = !((item.writes & self.members[event.node.0].known[index].must) - event.seen.may).is_empty();
+        self.report.count(Situation::WriteJustAfterDeadline, is_just_after);
+        self.report.count(Situation::TtlShortened, change.is_some_and(|(old, new)| new < old));
+        self.report.count(Situation::TtlCleared, change.is_some_and(|(old, new)| old < new && new == NEVER));
+        self.report.count(Situation::ObservedRemoval, is_observed && has_later);
+    }
+
+    /// Checks that a write to an `ivar` or a bounded counter was allowed to succeed.
+    fn check_precondition(&mut self, node: NodeId, index: usize, value: Option<i64>) {
+        let (mut judge, Some(value)) = (self.judge(node, index), value) else { return };
+        let item = judge.item;
+        if item.address.leaf == DataType::IVar && !judge.fates().required.is_empty() {
+            self.violate_item(judge.rule_for_loss(), index, &format!("r{} overwrites an ivar", node.0));
+        } else if item.address.leaf == DataType::BCounter && value < 0 && !judge.has_open_deletion_race() {
+            // Leases make every earlier sale count, unless the counter is deleted or expires.
+            if item.removals.is_empty() && judge.fates().intact == item.writes & judge.known.may {
+                let sales = item.writes.filter(|write| judge.value(write) < 0);
+                judge.known.add(sales);
+            }
+            let stock = *judge.sum_range(&judge.fates()).end();
+            if -value > stock {
+                self.violate_item(Rule::NeverOversold, index, &format!("r{} sells {} of {stock}", node.0, -value));
+            }
+        }
+    }
+
+    fn check_rejection(&mut self, node: NodeId, request: usize, code: &str, is_known: bool) {
+        let ClientRequest { operations, observation, .. } = &self.requests[request];
+        let may_cause = |operation: &Operation| {
+            let judge = self.judge(node, operation.items[0]);
+            let (leaf, fates) = (judge.item.address.leaf, judge.fates());
+            let is_uncertain = judge.item.has_weak_rules || judge.item.is_broken || judge.has_open_deletion_race();
+            operation.value.is_some_and(|value| match code {
+                "already_set" => leaf == DataType::IVar && (is_uncertain || !fates.possible.is_empty()),
+                "insufficient" => {
+                    leaf == DataType::BCounter && (is_uncertain || *judge.sum_range(&fates).start() < -value)
+                }
+                _ => false,
+            })
+        };
+        let has_counter = |operation: &Operation| {
+            self.keys[operation.key].items.iter().any(|it| is_counter(self.items[*it].address.leaf))
+        };
+        let is_justified = match code {
+            "bad_value" => self.is_past_deadline(node, request),
+            "bad_context" => observation.is_some() && operations.iter().any(has_counter),
+            _ => operations.iter().any(may_cause),
+        };
+        let (item, attempts) = self.attempts_of(request);
+        let member = &self.members[node.0];
+        let is_in_inbox = attempts.any(|it| self.items[item].events[it].delivered_at < self.cluster.now);
+        let rule = if attempts.is_empty() || self.is_mixed {
+            (!is_justified).then_some(Rule::ExpectedStatus)
+        } else if is_known {
+            Some(Rule::RetrySucceeds)
+        } else if !self.cluster.node(node).serve_anyone || matches!(member.fault, Some((Fault::Partition, _))) {
+            Some(Rule::RetryIsDeferred)
+        } else if is_in_inbox {
+            Some(Rule::RetryWaitsForInbox)
+        } else {
+            // A connected replica cannot know of an attempt that has not reached the broker.
+            (!is_justified).then_some(Rule::ExpectedStatus)
+        };
+        let key = operations[0].key;
+        self.report.count(Situation::SoldOut, code == "insufficient");
+        if let Some(rule) = rule {
+            self.violate(rule, Some(key), &format!("r{} rejects request {request} with {code}", node.0));
+        }
+    }
+
+    /// Sends a different request with the idempotency key of one that the replica has applied.
+    pub fn reuse_idempotency_key(&mut self, node: NodeId) -> Result<()> {
+        let is_applied = |request: &usize| {
+            let (item, attempts) = self.attempts_of(*request);
+            self.requests[*request].is_retryable && !(attempts & self.members[node.0].known[item].must).is_empty()
+        };
+        let Some(request) = (0..self.requests.len()).rfind(is_applied) else { return Ok(()) };
+        let name = format!("reuse-{}", self.rng.number());
+        let mut http = json_request("POST", &format!("/v1/data/gcounter/{name}"), &json!({ "increment": 1 }));
+        http.headers.push(("idempotency-key".into(), format!("request-{request}")));
+        let (_, body) = self.send(node, &http)?;
+        if body["error"]["code"] != "key_reused" && body["error"]["code"] != "not_yet" {
+            self.violate(Rule::KeyScope, None, &format!("r{} responds to a reused key with {body}", node.0));
+        }
+        if self.is_mixed {
+            return Ok(());
+        }
+        // Each subject has its own keys, and the second attempt of each is a retry.
+        for (subject, total) in [(0, 1), (1, 2), (0, 2)] {
+            let (response, body) = self.send_as(node, subject, http.clone())?;
+            if response.status != 503 && body["value"] != total {
+                self.violate(Rule::KeyScope, None, &format!("r{} responds to subject {subject} with {body}", node.0));
+            }
+        }
+        self.members[node.0].digest.clear();
+        self.report.count(Situation::KeySharedBySubjects, true);
+        Ok(())
+    }
+}

@@ -1,0 +1,21 @@
+//! All features at once, against the reference model in `src/features`. `DAYFLY_SEEDS` and
+//! `DAYFLY_FIRST_SEED` select the seeds, as in `random.rs`. `DAYFLY_TELL=1` prints every frame.
+
+use dayfly_core::cell::DataType;
+use dayfly_simulation::features::{Situation, run_seeds};
+
+use crate::random::number;
+
+#[test]
+fn combined_features_match_the_reference_model() {
+    let (first, count) = (number("DAYFLY_FIRST_SEED").unwrap_or(0), number("DAYFLY_SEEDS").unwrap_or(200));
+    let report = run_seeds(first..first + count, None);
+    println!("{report}");
+    assert!(report.violations.is_empty(), "broken rules: {:?}", report.violations.keys());
+    if count >= 200 {
+        assert_eq!(report.missing_situations(), []);
+        assert_eq!(report.exact_reads.len(), DataType::ALL.len(), "some type was never read");
+        let [exact, all] = [Situation::ExactRead, Situation::Read].map(|it| report.situations[&it]);
+        assert!(2 * exact > all, "the model predicts only {exact} of {all} reads exactly");
+    }
+}
