@@ -30,6 +30,9 @@ fn twelve_replicas_of_three_hosts_come_to_agree_on_what_the_oracle_knows() -> Re
     for what in ["triggers that wrote", "triggers that called", "calls that the server failed", "views compared"] {
         ensure!(report.programs.of(what) > 0, "no {what}: {:?}", report.programs);
     }
+    for situation in ["TTL extensions", "retries racing the first attempt", "cases compared at a checkpoint"] {
+        ensure!(report.situations.of(situation) > 0, "no {situation}: {:?}", report.situations);
+    }
     for (whom, kinds) in [("replicas", 4), ("broker", 1)] {
         let told = report.faults.get(whom).map_or(0, BTreeMap::len);
         ensure!(told >= kinds, "{told} kinds of faults befell the {whom}: {:?}", report.faults);

@@ -9,6 +9,9 @@
 //! begins anew with other keys; `sample.rs` measures what must not grow; `diary.rs` keeps what happened in its order, and
 //! `report.rs` tells it; `run.rs` puts it together.
 //!
+//! `cases.rs` runs scripts that combine TTLs, retries and deletion, and has their oracle.
+//! `timeline.rs` records the faults that this oracle takes into account.
+//!
 //! Everything that is drawn (operations, whom they go to, faults and their times) is drawn from the seed. Processes are real
 //! and so are their times, so a repeat draws the same and need not meet the same moment.
 //!
@@ -26,6 +29,7 @@
 
 pub mod archive;
 pub mod callee;
+pub mod cases;
 pub mod checkpoint;
 pub mod client;
 pub mod crowd;
@@ -41,6 +45,7 @@ pub mod sample;
 pub mod settings;
 pub mod shop;
 pub mod stock;
+pub mod timeline;
 pub mod triggers;
 pub mod views;
 pub mod watcher;

@@ -27,6 +27,9 @@ const PATIENCE: Duration = Duration::from_secs(180);
 /// How long one request is repeated.
 const REQUEST_PATIENCE: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(100);
+/// How long expired items may stay in memory: 20 s, plus a retention after a start from stored
+/// state, plus a margin for a busy machine.
+const FREE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How many lanes are read from functions, each of which takes one request and is then busy for a while. That all others
 /// are the same there follows from the equal roots.
 const LANES_OF_FUNCTIONS: usize = 8;
@@ -154,6 +157,7 @@ fn read(fleet: &Fleet, target: &Target, keys: impl IntoIterator<Item = Key>) -> 
 /// A replica does not answer.
 pub fn conclude(fleet: &Fleet, chance: &mut Chance, counts: &mut Counts) -> Result<()> {
     fleet.shop.sell_off(fleet, chance, counts)?;
+    fleet.cases.conclude(fleet, chance)?;
     triggers::await_done(fleet, &fleet.pick(Host::Native, chance).context("there is no node to ask")?)
 }
 
@@ -194,7 +198,7 @@ pub fn compare(
         }
         let listed = listed(fleet, &target)?;
         let at = format!("{:?}", target.place());
-        let of_keys = strangers(&listed, sessions, fleet.generation()).into_iter();
+        let of_keys = strangers(&listed, sessions, fleet).into_iter();
         findings
             .extend(of_keys.chain(lost_stock(&listed, fleet.generation())).map(|finding| finding.found(&at, second)));
         let reading = read(fleet, &target, listed.into_iter().filter(|(name, _)| names.contains(name)))?;
@@ -208,6 +212,7 @@ pub fn compare(
         compared.keys += reading.len();
         compared.lanes += lanes.len();
     }
+    fleet.cases.verify(fleet)?;
     Ok((compared, merged(findings)))
 }
 
@@ -224,7 +229,7 @@ fn compare_programs(
     counts: &mut Counts,
     second: u64,
 ) -> Result<Vec<Finding>> {
-    let (generation, listing) = (fleet.generation(), definitions(fleet, target, "trigger")?);
+    let (generation, listing) = (fleet.generation(), triggers::list(fleet, target)?);
     let log = fleet.callee.log().clone();
     triggers::count(generation, reading, &log, counts);
     let mut findings = fleet.shop.check(generation, reading, &|place| fleet.lives(place));
@@ -249,7 +254,8 @@ fn merged(findings: Vec<Finding>) -> Vec<Finding> {
 }
 
 /// Keys of which no client that is there now knows: what was deleted before, above all.
-fn strangers(listed: &BTreeSet<Key>, sessions: &[&Session], generation: u64) -> Vec<Finding> {
+fn strangers(listed: &BTreeSet<Key>, sessions: &[&Session], fleet: &Fleet) -> Vec<Finding> {
+    let generation = fleet.generation();
     let known: BTreeSet<String> = sessions
         .iter()
         .flat_map(|session| {
@@ -258,6 +264,7 @@ fn strangers(listed: &BTreeSet<Key>, sessions: &[&Session], generation: u64) -> 
         })
         .chain(stock::keys(generation).map(|(name, _)| name))
         .chain(of_programs(generation))
+        .chain(fleet.cases.names())
         .collect();
     let strangers = listed.iter().filter(|(name, _)| !known.contains(name));
     let told = || "it is there, and nobody has written it since all was deleted".to_owned();
@@ -300,11 +307,18 @@ pub fn clear(fleet: &Fleet, chance: &mut Chance, counts: &Counts, second: u64) -
         findings.extend(left.into_iter().map(|finding| finding.found(&at, second)));
     }
     // The idempotency key of a trigger's write stays for a day; one more if a second replica wrote, and was corrected.
-    let kept = 2 * counts.of(triggers::WRITTEN);
+    let kept = 2 * counts.of(triggers::WRITTEN) + fleet.cases.idempotency_entries();
+    let until = Instant::now() + FREE_TIMEOUT;
     let (natives, _) = fleet.sizes();
     for slot in 0..natives {
-        let status = fleet.native(slot).node.as_ref().context("a node that is not there")?.status()?;
-        if status.entries > status.folding.entries + kept {
+        let read_status = || fleet.native(slot).node.as_ref().context("a node that is not there")?.status();
+        let has_leftovers = |status: &Status| status.entries > status.folding.entries + kept;
+        let mut status = read_status()?;
+        while has_leftovers(&status) && Instant::now() < until {
+            thread::sleep(POLL);
+            status = read_status()?;
+        }
+        if has_leftovers(&status) {
             let told = format!("{} entries are live though no key is there", status.entries - status.folding.entries);
             let at = String::new();
             findings.push(Finding { kind: Kind::Resurrected, about: status.name, told, at, second });

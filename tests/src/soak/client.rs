@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Error, Result};
+use anyhow::Result;
 use dayfly_conformance::http::Answer;
 use dayfly_core::cell::DataType;
 use dayfly_core::http::Request;
@@ -18,7 +18,6 @@ use super::lane::Lane;
 use super::stock;
 use super::write::{Host, Made, Outcome};
 use crate::chance::Chance;
-use crate::platform::Refused;
 use crate::simulation::client::read_request;
 use crate::simulation::drawn::{deed, pick};
 use crate::simulation::types::{Deed, Operation};
@@ -230,26 +229,15 @@ impl Session {
     }
 
     fn outcome(&mut self, target: &Target, request: &Request, answer: Result<Answer>) -> Outcome {
-        let answer = match answer {
-            Ok(answer) => answer,
-            Err(error) if was_never_asked(&error) => return Outcome::Refused,
-            Err(_) => return Outcome::Unanswered,
-        };
-        let code = answer.code().unwrap_or_default();
-        match (answer.status, code.as_str()) {
-            (200 | 204, _) => Outcome::Confirmed { token: answer.header("dayfly-context").map(str::to_owned) },
-            (400, "bad_context") => Outcome::Crowded,
-            (503, "unconfirmed") => Outcome::Unconfirmed(target.place()),
-            (409, "insufficient") | (503, "not_yet" | "busy" | "no_rights") => Outcome::Refused,
-            (503, "no_replica") if answer.header("retry-after").is_some() => Outcome::Refused,
-            (500..=506, _) => Outcome::Unanswered,
-            (status, _) => {
-                let body = String::from_utf8_lossy(&answer.body).into_owned();
-                let told = format!("{status} {body} for {}", String::from_utf8_lossy(&request.body));
-                self.found(Kind::Answer, request.path.clone(), told, target);
-                Outcome::Refused
-            }
+        if let Some(outcome) = Outcome::of(target, &answer) {
+            return outcome;
         }
+        if let Ok(Answer { status, body, .. }) = answer {
+            let told =
+                format!("{status} {} for {}", String::from_utf8_lossy(&body), String::from_utf8_lossy(&request.body));
+            self.found(Kind::Answer, request.path.clone(), told, target);
+        }
+        Outcome::Refused
     }
 
     fn found(&mut self, kind: Kind, about: String, told: String, target: &Target) {
@@ -360,10 +348,6 @@ impl Session {
     }
 }
 
-/// Whether a request reached nobody.
-fn was_never_asked(error: &Error) -> bool {
-    matches!(error.downcast_ref::<Refused>(), Some(Refused::Throttled | Refused::NotStarted(_) | Refused::Closed))
-}
 /// What the place that denied a key says of it half a second later, and which keys beside it are there: whether it was late, or
 /// something is lost.
 fn told_later(fleet: &Fleet, target: &Target, key: &Key) -> String {

@@ -12,6 +12,7 @@ mod function;
 mod hurry;
 mod kill;
 mod leave;
+mod old_state;
 mod outage;
 mod spin;
 
@@ -29,12 +30,13 @@ use crate::chance::Chance;
 use crate::node::Node;
 
 /// All kinds.
-static KINDS: [&Kind; 19] = [
+static KINDS: [&Kind; 20] = [
     &freeze::SHORT,
     &freeze::LONG,
     &combiner::KIND,
     &kill::KIND,
     &leave::KIND,
+    &old_state::KIND,
     &clock::KIND,
     &disk::KIND,
     &hurry::KIND,

@@ -18,6 +18,7 @@ use serde_json::Value;
 
 use super::archive::Archive;
 use super::callee::Callee;
+use super::cases::{self, Cases};
 use super::client::FIRST_GENERATION;
 use super::diary::Diary;
 use super::finding::Kind;
@@ -25,6 +26,7 @@ use super::outages::Outages;
 use super::settings::Settings;
 use super::shop::Shop;
 use super::stock::{self, Denial};
+use super::timeline::Timeline;
 use super::write::Host;
 use super::{triggers, views};
 use crate::application::{self, Application, StateFolder, broker_address};
@@ -122,6 +124,8 @@ pub struct NativeSlot {
     pub overslept: bool,
     /// Whether the disk with its folder is full.
     pub is_disk_full: bool,
+    /// The node's data directory, which is removed when another node takes the slot.
+    pub directory: Option<StateFolder>,
 }
 
 /// An application's place.
@@ -161,6 +165,10 @@ pub struct Fleet {
     pub archive: Mutex<Archive>,
     /// What was bought from bounded counters.
     pub shop: Shop,
+    /// The results of the scripts that combine TTLs, retries and deletion.
+    pub cases: Cases,
+    /// When replicas were away or had a wrong clock.
+    pub timeline: Timeline,
     /// The only server that triggers may call.
     pub callee: Callee,
     /// What happens.
@@ -207,6 +215,8 @@ impl Fleet {
             outages: Outages::default(),
             archive: Mutex::default(),
             shop: Shop::default(),
+            cases: Cases::default(),
+            timeline: Timeline::default(),
             callee,
             diary,
         };
@@ -306,6 +316,7 @@ impl Fleet {
         stock::lay(url, generation)?;
         self.shop.open(url, generation)?;
         views::define(url, generation)?;
+        cases::define_view(url, generation)?;
         triggers::define(url, generation, &self.callee)
     }
 
@@ -364,6 +375,23 @@ impl Fleet {
             Host::Spin => (0..self.spins.len()).filter_map(|slot| self.spin_target(slot)).collect(),
             Host::Lambda => vec![Target::Function],
         }
+    }
+
+    /// The nodes and applications that are frozen. They accept connections, and handle the requests
+    /// when they thaw.
+    pub fn frozen_targets(&self) -> Vec<Target> {
+        let nodes = self.natives.iter().enumerate().filter_map(|(slot, place)| {
+            let place = place.try_lock().ok()?;
+            let node = place.node.as_ref().filter(|_| place.frozen.is_some())?;
+            let name = node.name().to_owned();
+            Some(Target::Http { url: node.url().to_owned(), place: Place::Native { slot, name } })
+        });
+        let applications = self.spins.iter().enumerate().filter_map(|(slot, place)| {
+            let place = place.try_lock().ok()?;
+            let application = place.application.as_ref().filter(|_| place.is_frozen)?;
+            Some(Target::Http { url: application.url().to_owned(), place: Place::Spin { slot } })
+        });
+        nodes.chain(applications).collect()
     }
 
     fn native_target(&self, slot: usize) -> Option<Target> {

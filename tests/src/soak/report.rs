@@ -56,6 +56,10 @@ pub struct Report {
     pub purchases: Table,
     /// What the checkpoints saw of bounded counters, triggers and views.
     pub programs: Counts,
+    /// Cases by the type of their item, and by whether they test TTLs or retries.
+    pub cases: Table,
+    /// How often each situation occurred in those cases.
+    pub situations: Counts,
     /// Reads by what they were to show.
     pub reads: Table,
     /// Faults by host.
@@ -121,6 +125,9 @@ impl fmt::Display for Report {
         table(f, "purchases by host", &self.purchases)?;
         writeln!(f, "\nbounded counters, triggers and views")?;
         self.programs.0.iter().try_for_each(|(what, number)| writeln!(f, "  {what:<40} {number:>9}"))?;
+        table(f, "cases by type", &self.cases)?;
+        writeln!(f, "\nTTLs, retries and deletion")?;
+        self.situations.0.iter().try_for_each(|(what, number)| writeln!(f, "  {what:<44} {number:>5}"))?;
         table(f, "reads", &self.reads)?;
         table(f, "faults", &self.faults)?;
         let lives: Vec<String> = self.lives.iter().map(|(host, lives)| format!("{host} {lives}")).collect();

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
+use super::cases::Family;
 use super::checkpoint::{clear, compare, components, conclude, settle};
 use super::client::{FIRST_GENERATION, Session, Tally};
 use super::diary::Diary;
@@ -70,6 +71,13 @@ pub fn run(settings: &Settings, stop: &AtomicBool, tell: &mut dyn FnMut(&Progres
         for (number, watcher) in run.watchers.iter().enumerate() {
             let chance = Chance::new(settings.seed, &format!("watcher {number}"));
             scope.spawn(|| watcher.follow(run.fleet, chance, &run.ends));
+        }
+        for (family, clients) in [(Family::Ttl, settings.ttl_clients), (Family::Retry, settings.retry_clients)] {
+            let (fleet, ends, pause) = (run.fleet, &run.ends, family.pause(clients, settings.lasts));
+            for number in 0..clients {
+                let rng = Chance::new(settings.seed, &format!("{family:?} cases {number}"));
+                scope.spawn(move || fleet.cases.run(fleet, family, rng, pause, ends));
+            }
         }
         let outcome = run.conduct(stop, tell);
         run.ends.store(true, Ordering::Relaxed);
@@ -159,6 +167,8 @@ impl Run<'_> {
 
     /// Has load and faults stand still, compares everything, and begins anew. What goes wrong is a finding.
     fn checkpoint(&self, report: &mut Report, chance: &mut Chance, generation: &mut u64, is_last: bool) {
+        // First, so that load and faults continue while the running cases finish.
+        let _cases = self.fleet.cases.suspend();
         let mut sessions: Vec<MutexGuard<'_, Session>> = self.sessions.iter().map(lock).collect();
         let mut faults = self.faults.each_ref().map(lock);
         faults.iter_mut().for_each(|faults| faults.end(self.fleet));
@@ -172,6 +182,7 @@ impl Run<'_> {
             self.fleet.diary.found(Kind::Disagreement, "a checkpoint", format!("{error:#}"));
         }
         sessions.iter_mut().for_each(|session| session.begin(*generation));
+        self.fleet.cases.next_generation();
         self.watchers.iter().for_each(Watcher::interrupt);
         if is_last {
             self.ends.store(true, Ordering::Relaxed);
@@ -243,6 +254,9 @@ impl Run<'_> {
         for (whom, faults) in Whom::ALL.iter().zip(&self.faults) {
             add(&mut report.faults, &Tally::from([(whom.name(), lock(faults).tally.clone())]));
         }
+        let (situations, cases) = self.fleet.cases.counts();
+        report.situations = situations;
+        add(&mut report.cases, &cases);
         report.findings.extend(self.fleet.diary.findings());
         report.events = self.fleet.diary.events();
         let bill = self.fleet.functions.standing().bill;

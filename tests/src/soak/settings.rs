@@ -24,6 +24,10 @@ pub struct Settings {
     pub applications: usize,
     /// How many clients write.
     pub clients: usize,
+    /// How many clients run cases with TTLs.
+    pub ttl_clients: u32,
+    /// How many clients run cases with retries.
+    pub retry_clients: u32,
     /// How many others follow a value as it changes.
     pub watchers: usize,
     /// How long a client waits between two requests, on average.
@@ -55,6 +59,8 @@ impl Settings {
             functions: 4,
             applications: 4,
             clients: 8,
+            ttl_clients: 10,
+            retry_clients: 6,
             watchers: 6,
             pause: Duration::from_millis(60),
             kinds: Kind::all(),

@@ -14,7 +14,7 @@ use super::checkpoint::{ask, definitions};
 use super::finding::{Finding, Key, Kind, Reading};
 use super::fleet::{Fleet, Target};
 use super::report::Counts;
-use super::{crowd, stock, views};
+use super::{cases, crowd, stock, views};
 use crate::simulation::client::read_request;
 
 /// How many bounds there are. A round on a busy machine does not reach the last.
@@ -65,6 +65,16 @@ pub fn define(url: &str, generation: u64, callee: &Callee) -> Result<()> {
     Ok(())
 }
 
+/// Lists the triggers, except those of the current cases, which have their own oracle.
+///
+/// # Errors
+/// The replica does not respond.
+pub fn list(fleet: &Fleet, target: &Target) -> Result<Listing> {
+    let (mut listing, of_cases) = (definitions(fleet, target, "trigger")?, cases::prefix(fleet.generation()));
+    listing.retain(|name, _| !name.starts_with(&of_cases));
+    Ok(listing)
+}
+
 /// Waits until all that are due are done, and no other is under way. What is late even then is left to [`check`].
 ///
 /// # Errors
@@ -77,7 +87,7 @@ pub fn await_done(fleet: &Fleet, target: &Target) -> Result<()> {
         told["state"] == "done"
             || told["state"] == "waiting" && told["definition"]["when"]["until"].as_u64() > Some(count)
     };
-    while !definitions(fleet, target, "trigger")?.values().all(is_at_rest) && Instant::now() < until {
+    while !list(fleet, target)?.values().all(is_at_rest) && Instant::now() < until {
         thread::sleep(POLL);
     }
     Ok(())

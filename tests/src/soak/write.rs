@@ -2,9 +2,12 @@
 
 use std::fmt;
 
+use anyhow::{Error, Result};
+use dayfly_conformance::http::Answer;
 use serde::Serialize;
 
-use super::fleet::Place;
+use super::fleet::{Place, Target};
+use crate::platform::Refused;
 
 /// What runs a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -51,6 +54,25 @@ pub enum Outcome {
 }
 
 impl Outcome {
+    /// Classifies the response to a write. `None` is a rejection that no valid write should get.
+    pub fn of(target: &Target, response: &Result<Answer>) -> Option<Self> {
+        let response = match response {
+            Ok(response) => response,
+            Err(error) if was_never_sent(error) => return Some(Self::Refused),
+            Err(_) => return Some(Self::Unanswered),
+        };
+        let code = response.code().unwrap_or_default();
+        Some(match (response.status, code.as_str()) {
+            (200 | 204, _) => Self::Confirmed { token: response.header("dayfly-context").map(str::to_owned) },
+            (400, "bad_context") => Self::Crowded,
+            (503, "unconfirmed") => Self::Unconfirmed(target.place()),
+            (409, "insufficient") | (503, "not_yet" | "busy" | "no_rights") => Self::Refused,
+            (503, "no_replica") if response.header("retry-after").is_some() => Self::Refused,
+            (500..=506, _) => Self::Unanswered,
+            _ => return None,
+        })
+    }
+
     /// How reports call it.
     pub fn name(&self) -> &'static str {
         match self {
@@ -70,6 +92,10 @@ impl Outcome {
             Self::Refused | Self::Crowded => Due::NotApplied,
         }
     }
+}
+
+fn was_never_sent(error: &Error) -> bool {
+    matches!(error.downcast_ref::<Refused>(), Some(Refused::Throttled | Refused::NotStarted(_) | Refused::Closed))
 }
 
 /// Whether a write is to be seen.

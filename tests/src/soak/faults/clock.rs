@@ -2,6 +2,7 @@
 
 use std::env;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 
@@ -23,10 +24,12 @@ fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
         .with_context(|| format!("{LIBRARY_VARIABLE} names no file: run the tests by `cargo xtask test`"))?;
     let (slot, lasts) = (scene.mortal(), scene.between(LIFE_MS));
     let sign = if scene.chance.below(2) == 0 { '-' } else { '+' };
-    let off = format!("{sign}{}", 1 + scene.chance.below(OFF_MAX));
+    let seconds = 1 + scene.chance.below(OFF_MAX);
+    let (off, ahead) = (format!("{sign}{seconds}"), Duration::from_secs(if sign == '+' { seconds } else { 0 }));
     let Some(former) = scene.take_awake(slot) else { return Ok(None) };
     former.kill()?;
     let fleet = scene.fleet;
+    let wrong_clock = fleet.timeline.begin_wrong_clock();
     start(|| {
         let mut command = Command::new(program_file()?);
         command.env("LD_PRELOAD", &library).env("FAKETIME", &off).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
@@ -38,6 +41,7 @@ fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
         let mut place = fleet.native(slot);
         let (is_frozen, overslept) = (place.frozen.is_some(), place.overslept);
         let Some(node) = place.node.take_if(|node| node.name() == name) else {
+            fleet.timeline.end_wrong_clock(wrong_clock, ahead);
             return Ok(format!("{name} has already ended"));
         };
         drop(place);
@@ -47,6 +51,7 @@ fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
         } else {
             leave::end(fleet, node, overslept, false)?
         };
+        fleet.timeline.end_wrong_clock(wrong_clock, ahead);
         start(|| fleet.start_native(slot))?;
         Ok(ended)
     });

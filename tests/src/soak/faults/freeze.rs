@@ -55,6 +55,7 @@ pub(super) fn stop(scene: &mut Scene<'_>, slot: usize, lasts: Duration) -> Resul
             return Ok(format!("{name} was killed while it was frozen"));
         };
         node.thaw()?;
+        fleet.timeline.returned_after(since.elapsed());
         place.overslept |= since.elapsed() >= Duration::from_secs(Settings::RETENTION_S);
         place.frozen = None;
         Ok(format!("{name} goes on"))

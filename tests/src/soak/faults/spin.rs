@@ -1,5 +1,7 @@
 //! Applications for Spin whose instances are dropped, and whose platform stands still or is killed.
 
+use std::time::Instant;
+
 use anyhow::Result;
 
 use super::kill::ABSENCE_MS;
@@ -34,12 +36,14 @@ fn freeze(scene: &mut Scene<'_>) -> Result<Option<String>> {
     application.freeze()?;
     place.is_frozen = true;
     drop(place);
+    let since = Instant::now();
     scene.later(lasts, move |fleet| {
         let mut place = fleet.spin(slot);
         let Some(application) = place.application.as_ref().filter(|_| place.is_frozen) else {
             return Ok(format!("application {slot} was killed while it was frozen"));
         };
         application.thaw()?;
+        fleet.timeline.returned_after(since.elapsed());
         place.is_frozen = false;
         Ok(format!("application {slot} goes on"))
     });

@@ -1,0 +1,325 @@
+//! The requests of one case. Each carries the session token of all earlier ones, so the case is a
+//! sequential program although every request goes to another replica.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use dayfly_conformance::http::Answer;
+use dayfly_core::cell::DataType;
+use dayfly_core::http::Request;
+use dayfly_engine::world::system_now_ms;
+use serde_json::{Value, json};
+
+use super::item::Item;
+use super::model::{MARGIN_MS, Phase, State, Ttl};
+use super::{Record, view_path};
+use crate::chance::Chance;
+use crate::simulation::client::get_request;
+use crate::simulation::drawn::pick;
+use crate::soak::finding::Kind;
+use crate::soak::fleet::{Fleet, PATIENCE, Target};
+use crate::soak::timeline::Span;
+use crate::soak::write::{Host, Outcome};
+
+/// How long a request is repeated while replicas respond that they are not ready for it.
+const RETRY_FOR: Duration = Duration::from_secs(10);
+pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The timeout of a request to a frozen replica. It outlasts a short freeze.
+pub const FROZEN_TIMEOUT: Duration = Duration::from_secs(13);
+
+/// Ends a script early. The record already says what is still expected of the key.
+pub struct Stop;
+
+/// The outcome of a write.
+#[derive(Debug)]
+pub enum Reply {
+    Confirmed(Answer),
+    /// It may be applied, now or later.
+    InDoubt,
+    /// It is not applied, and may succeed if it is sent again.
+    Unavailable,
+    /// It is not applied, for the reason in this error code.
+    Rejected(String),
+}
+
+/// A write that was sent once.
+#[derive(Debug)]
+pub struct Exchange {
+    pub reply: Reply,
+    pub span: Span,
+    /// A line for the case's history.
+    pub line: String,
+}
+
+impl Exchange {
+    pub fn send(fleet: &Fleet, target: &Target, request: &Request, timeout: Duration) -> Self {
+        let (sent_ms, run_ms) = (system_now_ms(), fleet.diary.now_ms());
+        let response = fleet.ask_within(timeout, target, request);
+        let span = Span::since(sent_ms);
+        let line = format!(
+            "{:.3} s ({sent_ms} +{} ms) {} {} at {}",
+            run_ms as f64 / 1e3,
+            span.to_ms.saturating_sub(sent_ms),
+            request.method,
+            String::from_utf8_lossy(&request.body),
+            describe(target, &response),
+        );
+        let reply = match (Outcome::of(target, &response), response) {
+            (Some(Outcome::Unconfirmed(_) | Outcome::Unanswered), _) => Reply::InDoubt,
+            (Some(Outcome::Confirmed { .. }), Ok(response)) => Reply::Confirmed(response),
+            (_, Ok(response)) if response.status != 503 => Reply::Rejected(response.code().unwrap_or_default()),
+            _ => Reply::Unavailable,
+        };
+        Self { reply, span, line }
+    }
+}
+
+fn describe(target: &Target, response: &Result<Answer>) -> String {
+    let Ok(response) = response else { return format!("{:?}: no response", target.place()) };
+    let replica = response.header("dayfly-replica").unwrap_or_default();
+    format!("{} {replica}: {} {}", target.host().name(), response.status, response.code().unwrap_or_default())
+}
+
+pub fn with_header(mut request: Request, name: &str, value: Option<&str>) -> Request {
+    request.headers.extend(value.map(|value| (name.to_owned(), value.to_owned())));
+    request
+}
+
+/// A running case.
+pub struct Case<'a> {
+    pub fleet: &'a Fleet,
+    pub rng: &'a mut Chance,
+    pub record: Record,
+    /// The session token of all confirmed writes.
+    pub token: Option<String>,
+}
+
+impl<'a> Case<'a> {
+    pub fn new(fleet: &'a Fleet, rng: &'a mut Chance, item: Item) -> Self {
+        Self { fleet, rng, record: Record::new(item), token: None }
+    }
+
+    pub fn item(&self) -> &Item {
+        &self.record.item
+    }
+
+    /// The item's state while it is known exactly.
+    pub fn state(&self) -> Result<State, Stop> {
+        match &self.record.states[..] {
+            [state] => Ok(state.clone()),
+            _ => Err(Stop),
+        }
+    }
+
+    pub fn count(&self, situation: &'static str) {
+        self.fleet.cases.count(situation);
+    }
+
+    pub fn one_in(&mut self, times: u64) -> bool {
+        self.rng.below(times) == 0
+    }
+
+    /// Declares that the result depends on clocks from now on.
+    pub fn depend_on_clocks(&mut self) {
+        self.record.clock_span = Some(Span { from_ms: system_now_ms(), to_ms: u64::MAX });
+    }
+
+    /// A replica that is not frozen.
+    pub fn target(&mut self) -> Target {
+        let host = pick(self.rng, &[[Host::Native; 5].as_slice(), &[Host::Spin; 4], &[Host::Lambda]].concat());
+        self.fleet.pick(host, self.rng).unwrap_or(Target::Function)
+    }
+
+    pub fn frozen_target(&mut self) -> Option<Target> {
+        let mut targets = self.fleet.frozen_targets();
+        self.rng.shuffle(&mut targets);
+        targets.pop()
+    }
+
+    /// Adds the session token to a write.
+    pub fn in_session(&self, request: Request) -> Request {
+        let request = with_header(request, "dayfly-after", self.token.as_deref());
+        with_header(request, "dayfly-context", self.token.as_deref())
+    }
+
+    /// Adds an exchange to the history, and takes over its session token.
+    pub fn log(&mut self, exchange: &Exchange) {
+        self.record.history.push(exchange.line.clone());
+        if let Reply::Confirmed(response) = &exchange.reply
+            && let Some(token) = response.header("dayfly-context")
+        {
+            self.token = Some(token.to_owned());
+        }
+    }
+
+    /// Sends a write to one replica after another until one is available.
+    pub fn send(&mut self, request: Request) -> Exchange {
+        let (request, until) = (self.in_session(request), Instant::now() + RETRY_FOR);
+        loop {
+            let exchange = Exchange::send(self.fleet, &self.target(), &request, PATIENCE);
+            if !matches!(exchange.reply, Reply::Unavailable) || Instant::now() >= until {
+                self.log(&exchange);
+                return exchange;
+            }
+            thread::sleep(RETRY_PAUSE);
+        }
+    }
+
+    /// Writes to the item, and checks the response against the model.
+    pub fn write(&mut self, number: i64, ttl: Ttl) -> Result<(), Stop> {
+        let request = self.item().write(number, ttl);
+        self.write_as(request, number, ttl)
+    }
+
+    /// Like [`Self::write`], with a request that has further headers.
+    pub fn write_as(&mut self, request: Request, number: i64, ttl: Ttl) -> Result<(), Stop> {
+        let before = self.state()?;
+        let Exchange { reply, span, .. } = self.send(request);
+        let phase = before.phase(span);
+        let is_sale = self.item().leaf == DataType::BCounter && number < 0;
+        let is_sold_out = is_sale && (phase == Phase::Expired || before.writes.is_empty());
+        let is_ttl_over = matches!(ttl, Ttl::At(deadline_ms) if span.to_ms + MARGIN_MS >= deadline_ms);
+        let response = match reply {
+            Reply::Confirmed(_) if is_sold_out => return Err(self.fail(Kind::Oversold, "it sold after its deadline")),
+            Reply::Confirmed(response) => response,
+            Reply::InDoubt => return Err(self.give_up("cases ended by a write in doubt")),
+            Reply::Unavailable => return Err(Stop),
+            Reply::Rejected(code) => {
+                return match code.as_str() {
+                    "insufficient" if is_sold_out => {
+                        self.count("sales rejected after the deadline");
+                        Ok(())
+                    }
+                    "insufficient" if is_sale && phase == Phase::Unknown => Ok(()),
+                    // A replica that died during an earlier try may have locked the rights.
+                    "insufficient" if is_sale && before.writes.iter().sum::<i64>() == -number => Err(Stop),
+                    "bad_value" if is_ttl_over => Ok(()),
+                    "bad_context" => Err(Stop),
+                    _ => Err(self.fail(Kind::Answer, &format!("a write is rejected with {code}"))),
+                };
+            }
+        };
+        let Some(after) = before.after(number, ttl, span) else {
+            return Err(self.give_up("cases ended by a write at the deadline"));
+        };
+        match (phase, before.deadline) {
+            (Phase::Expired, _) => self.count("writes that started a new generation"),
+            (_, Some(_)) if ttl == Ttl::Keep => self.count("writes that kept the deadline"),
+            (_, Some(old)) if after.deadline.is_none_or(|new| new.from_ms > old.to_ms) => {
+                self.count("TTL extensions");
+                self.record.extensions.push(Span { from_ms: span.from_ms, to_ms: old.to_ms });
+            }
+            _ => {}
+        }
+        self.record.states = vec![after];
+        let value = self.item().value_in(&response.value().unwrap_or_default());
+        self.expect(&value, span, "the response to the last write")
+    }
+
+    /// Reads in the session until a replica with the whole database responds.
+    pub fn fetch(&mut self, request: Request) -> Option<(Answer, Span, String)> {
+        let request = with_header(request, "dayfly-after", self.token.as_deref());
+        let until = Instant::now() + RETRY_FOR;
+        while Instant::now() < until {
+            let (target, sent_ms) = (self.target(), system_now_ms());
+            let response = self.fleet.ask(&target, &request);
+            let span = Span::since(sent_ms);
+            let source = format!("GET {} ({sent_ms}) at {}", request.path, describe(&target, &response));
+            if let Ok(response) = response
+                && response.header("dayfly-complete") != Some("false")
+                && (response.status == 200 || response.code().is_ok_and(|code| code == "no_such_key"))
+            {
+                return Some((response, span, source));
+            }
+            thread::sleep(RETRY_PAUSE);
+        }
+        None
+    }
+
+    /// Reads the item directly, in a listing or through a view, and checks it against the model.
+    pub fn read(&mut self) -> Result<(), Stop> {
+        let (item, state) = (self.item().clone(), self.state()?);
+        let listing = Request { query: format!("prefix={}", item.name), ..get_request("/v1/data") };
+        let (request, rows, when_expired) = match self.rng.below(4) {
+            0 => (listing, Some("values"), "listings after the deadline"),
+            1 => (get_request(&view_path(self.fleet.generation())), Some("value"), "view reads after the deadline"),
+            _ => (item.read(), None, "key reads after the deadline"),
+        };
+        let (response, span, source) = self.fetch(request).ok_or(Stop)?;
+        let body = response.json().unwrap_or_default();
+        let value = rows.map_or_else(|| item.value_in(&body["value"]), |rows| item.value_in_rows(&body[rows]));
+        self.count(match state.phase(span) {
+            Phase::Live => "reads of a live item",
+            Phase::Expired => when_expired,
+            Phase::Unknown => "reads at the deadline",
+        });
+        self.expect(&value, span, &source)?;
+        let has_deadline_field = rows.is_none() && item.is_whole_key() && !value.is_null();
+        if has_deadline_field && !state.allows_expires_at(body["expires_at"].as_u64(), span) {
+            return Err(
+                self.fail(Kind::Wrong, &format!("{source} has {body}, with a deadline of {:?}", state.deadline))
+            );
+        }
+        Ok(())
+    }
+
+    fn expect(&mut self, value: &Value, span: Span, source: &str) -> Result<(), Stop> {
+        match self.record.mismatch(value, span) {
+            Some((kind, message)) => Err(self.fail(kind, &format!("{message}, in {source}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Sleeps until shortly after `deadline`, when an item that expires too late would still show.
+    pub fn sleep_past(&mut self, deadline: Span) {
+        let until_ms = deadline.to_ms + 1 + self.rng.below(600);
+        thread::sleep(Duration::from_millis(until_ms.saturating_sub(system_now_ms())));
+    }
+
+    /// Defines a trigger that waits for the item, a counter, to reach `bound`. It must write
+    /// `writes` times.
+    pub fn define_trigger(&mut self, bound: i64, writes: u64) {
+        let (item, name) = (self.item(), self.item().trigger_counter().name);
+        let definition = json!({
+            "when": {"type": item.leaf.name(), "key": item.name, "until": bound},
+            "write": [{"type": "gcounter", "key": name, "increment": 1}],
+        });
+        let path = format!("/v1/triggers/{name}");
+        let request = Request { method: "PUT".into(), body: definition.to_string().into(), ..get_request(&path) };
+        // A trigger's write has an idempotency key.
+        self.fleet.cases.results().attempts += 1;
+        if matches!(self.send(request).reply, Reply::Confirmed(_)) {
+            self.record.trigger_writes = Some(writes);
+        }
+    }
+
+    /// Ends the case because the guarantees do not determine the item's value any more.
+    pub fn give_up(&mut self, situation: &'static str) -> Stop {
+        self.count(situation);
+        self.record.states.clear();
+        Stop
+    }
+
+    /// Ends the case with a finding.
+    pub fn fail(&mut self, kind: Kind, message: &str) -> Stop {
+        self.record.report(self.fleet, kind, message);
+        self.record.states.clear();
+        Stop
+    }
+
+    pub fn finish(mut self) -> Record {
+        /// Replicas free an item up to 20 s after its deadline. One whose clock is 30 s behind
+        /// still sees it for that long.
+        const AFTERMATH_MS: u64 = 30_000;
+        let now_ms = system_now_ms();
+        let deadlines = self.record.states.iter().filter_map(|state| state.deadline);
+        // A script that stopped early can leave a short TTL running.
+        let short = deadlines.chain(self.record.extensions.iter().copied()).filter(|it| it.to_ms < now_ms + 60_000);
+        let last_ms = short.map(|deadline| deadline.to_ms).fold(now_ms, u64::max);
+        if let Some(span) = &mut self.record.clock_span {
+            span.to_ms = last_ms + AFTERMATH_MS;
+        }
+        self.record
+    }
+}

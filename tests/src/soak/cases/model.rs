@@ -1,0 +1,155 @@
+//! The rules of the section "TTLs" in docs/guarantees.md, for writes that each follow the last.
+//!
+//! A replica handles a request at some instant between its sending and its response. The model only
+//! uses that interval, so a slow machine makes it decide less, but never wrongly.
+
+use serde_json::Value;
+
+use super::item::Item;
+use crate::soak::timeline::Span;
+
+/// Added to both sides of a deadline, since a host reads its clock once for a batch of requests.
+pub const MARGIN_MS: u64 = 100;
+
+/// What a write says about the deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ttl {
+    /// Nothing.
+    Keep,
+    /// `expires_in`.
+    Seconds(u64),
+    /// `expires_at`.
+    At(u64),
+    /// `null`.
+    Never,
+}
+
+impl Ttl {
+    /// Outlasts the next checkpoint.
+    pub const LONG: Self = Self::Seconds(3_600);
+}
+
+/// When a request was handled, relative to the deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    Live,
+    Expired,
+    Unknown,
+}
+
+/// The current generation of an item.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct State {
+    pub writes: Vec<i64>,
+    /// The earliest and the latest time that the deadline can be.
+    pub deadline: Option<Span>,
+}
+
+impl State {
+    /// The state after these writes, without a deadline.
+    pub fn of(writes: &[i64]) -> Self {
+        Self { writes: writes.to_vec(), deadline: None }
+    }
+
+    pub fn phase(&self, request: Span) -> Phase {
+        match self.deadline {
+            Some(deadline) if request.from_ms >= deadline.to_ms => Phase::Expired,
+            Some(deadline) if request.to_ms >= deadline.from_ms => Phase::Unknown,
+            Some(_) | None => Phase::Live,
+        }
+    }
+
+    /// The state after a confirmed write, or `None` if it may have been on either side of the
+    /// deadline. An extension therefore only counts if the broker had it before the old deadline.
+    pub fn after(&self, number: i64, ttl: Ttl, request: Span) -> Option<Self> {
+        let mut next = match self.phase(request) {
+            Phase::Live => self.clone(),
+            Phase::Expired => Self::default(),
+            Phase::Unknown => return None,
+        };
+        let between = |from_ms: u64, to_ms: u64| Some(Span { from_ms: from_ms - MARGIN_MS, to_ms: to_ms + MARGIN_MS });
+        next.writes.push(number);
+        next.deadline = match ttl {
+            Ttl::Keep => next.deadline,
+            Ttl::Seconds(seconds) => between(request.from_ms + 1_000 * seconds, request.to_ms + 1_000 * seconds),
+            Ttl::At(deadline_ms) => between(deadline_ms, deadline_ms),
+            Ttl::Never => None,
+        };
+        Some(next)
+    }
+
+    /// The values that a read may return.
+    pub fn values(&self, item: &Item, request: Span) -> Vec<Value> {
+        match self.phase(request) {
+            Phase::Live => vec![item.value_after(&self.writes)],
+            Phase::Expired => vec![Value::Null],
+            Phase::Unknown => vec![item.value_after(&self.writes), Value::Null],
+        }
+    }
+
+    /// Whether a read that finds the key may return this `expires_at`.
+    pub fn allows_expires_at(&self, expires_at: Option<u64>, request: Span) -> bool {
+        match (self.deadline, expires_at) {
+            (Some(deadline), Some(at_ms)) => {
+                (deadline.from_ms..=deadline.to_ms).contains(&at_ms) && at_ms + MARGIN_MS > request.from_ms
+            }
+            (deadline, at_ms) => deadline.is_none() && at_ms.is_none(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dayfly_core::cell::DataType;
+    use serde_json::json;
+
+    use super::*;
+
+    fn span(from_ms: u64, to_ms: u64) -> Span {
+        Span { from_ms, to_ms }
+    }
+
+    fn counter() -> Item {
+        Item { name: "k".to_owned(), leaf: DataType::GCounter, parent: None }
+    }
+
+    /// A counter at 100 whose deadline is between 6 s and 7 s.
+    fn started() -> State {
+        State::default().after(100, Ttl::Seconds(5), span(1_000, 2_000)).unwrap()
+    }
+
+    #[test]
+    fn an_extension_before_the_deadline_keeps_the_total() {
+        for ttl in [Ttl::LONG, Ttl::Never, Ttl::At(60_000)] {
+            let extended = started().after(1, ttl, span(5_000, 5_500)).unwrap();
+            assert_eq!(extended.values(&counter(), span(50_000, 50_001)), [json!(101)]);
+        }
+    }
+
+    #[test]
+    fn a_write_after_the_deadline_starts_at_zero_without_a_ttl() {
+        assert_eq!(started().values(&counter(), span(7_200, 7_201)), [Value::Null]);
+        assert_eq!(started().after(1, Ttl::Keep, span(7_200, 7_201)), Some(State::of(&[1])));
+    }
+
+    #[test]
+    fn a_write_without_a_ttl_keeps_the_deadline_and_a_shorter_ttl_applies() {
+        assert_eq!(started().after(1, Ttl::Keep, span(3_000, 3_001)).unwrap().deadline, started().deadline);
+        let shortened = started().after(1, Ttl::At(4_000), span(3_000, 3_001)).unwrap();
+        assert_eq!(shortened.values(&counter(), span(4_200, 4_201)), [Value::Null]);
+    }
+
+    #[test]
+    fn a_slow_request_across_the_deadline_decides_nothing() {
+        assert_eq!(started().after(1, Ttl::LONG, span(3_000, 9_000)), None);
+        assert_eq!(started().values(&counter(), span(3_000, 9_000)), [json!(100), Value::Null]);
+    }
+
+    #[test]
+    fn expires_at_must_match_the_ttl_and_lie_ahead() {
+        let allows = |at_ms: Option<u64>, now_ms: u64| started().allows_expires_at(at_ms, span(now_ms, now_ms));
+        assert!(allows(Some(6_500), 3_000));
+        assert!(!allows(None, 3_000) && !allows(Some(9_000), 3_000) && !allows(Some(6_500), 6_900));
+        assert!(!State::of(&[1]).allows_expires_at(Some(6_500), span(0, 0)));
+    }
+}

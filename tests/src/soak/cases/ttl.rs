@@ -1,0 +1,156 @@
+//! Scripts for the section "TTLs" of docs/guarantees.md.
+
+use std::thread;
+use std::time::Duration;
+
+use dayfly_core::cell::DataType;
+use dayfly_engine::world::system_now_ms;
+
+use super::Record;
+use super::client::{Case, Exchange, FROZEN_TIMEOUT, Reply, Stop, with_header};
+use super::item::{Class, Item};
+use super::model::{Phase, State, Ttl};
+use crate::chance::Chance;
+use crate::simulation::drawn::pick;
+use crate::soak::finding::Kind;
+use crate::soak::fleet::Fleet;
+use crate::soak::timeline::Span;
+
+/// The amount of a write at a stale replica. It is greater than that of any other write.
+const STALE_AMOUNT: i64 = 1 << 30;
+
+pub fn run(fleet: &Fleet, rng: &mut Chance, name: String) -> Record {
+    let item = Item::random(rng, name);
+    let mut case = Case::new(fleet, rng, item);
+    case.depend_on_clocks();
+    // An `ivar` keeps the TTL of its first write.
+    let is_sliding = case.item().leaf != DataType::IVar && !case.one_in(3);
+    let (Ok(()) | Err(Stop)) = if is_sliding { sliding(&mut case) } else { fixed_windows(&mut case) };
+    case.finish()
+}
+
+/// A session or a counter whose TTL is extended by most writes. In the end it either expires or
+/// gets a long TTL, so that the checkpoint sees whether a stale replica has undone an extension.
+fn sliding(case: &mut Case<'_>) -> Result<(), Stop> {
+    case.count(match (case.item().leaf, case.item().class()) {
+        (DataType::BCounter, _) => "sliding TTLs: bounded counters",
+        (_, Class::Counter) => "sliding TTLs: counters",
+        (_, Class::Set) => "sliding TTLs: set elements",
+        (_, Class::Register | Class::Flag) => "sliding TTLs: sessions (registers, flags)",
+    });
+    if case.item().parent.is_some() {
+        case.count("sliding TTLs on a field of a map or pair");
+    }
+    let (seconds, steps) = (3 + case.rng.below(4), 1 + case.rng.below(5));
+    case.write(amount(0), Ttl::Seconds(seconds))?;
+    let first_token = case.token.clone();
+    for step in 1..=steps {
+        thread::sleep(Duration::from_millis(case.rng.below(400 * seconds)));
+        let ttl = if case.one_in(5) { Ttl::Keep } else { Ttl::Seconds(seconds) };
+        let number = next_number(case, step);
+        case.write(number, ttl)?;
+        case.read()?;
+    }
+    let old_deadline = case.state()?.deadline;
+    let ttl = pick(case.rng, &[Ttl::LONG, Ttl::LONG, Ttl::Never, Ttl::Seconds(1)]);
+    case.write(amount(steps + 1), ttl)?;
+    if ttl == Ttl::Seconds(1) {
+        case.count("TTLs shortened");
+        return expire(case);
+    }
+    if ttl == Ttl::Never {
+        case.count("TTLs removed");
+    }
+    old_deadline.into_iter().for_each(|deadline| case.sleep_past(deadline));
+    case.read()?;
+    let state = case.state()?;
+    if has_trigger_type(case.item()) && case.one_in(2) {
+        case.define_trigger(state.writes.iter().sum(), 1);
+    }
+    // A slow machine may have let the item expire along the way.
+    if case.item().class() == Class::Counter && state.writes.first() == Some(&amount(0)) {
+        write_at_stale_replica(case, &state, first_token.as_deref())?;
+    }
+    Ok(())
+}
+
+/// Rule 5: a frozen replica handles an increment when it thaws, perhaps before it has read the
+/// extensions in its inbox. The counter must then have both that increment and the earlier total.
+fn write_at_stale_replica(case: &mut Case<'_>, state: &State, first_token: Option<&str>) -> Result<(), Stop> {
+    let Some(target) = case.frozen_target() else { return Ok(()) };
+    // The token keeps this write from being concurrent with the item's first TTL (rule 6).
+    let request = with_header(case.item().write(STALE_AMOUNT, Ttl::LONG), "dayfly-after", first_token);
+    let exchange = Exchange::send(case.fleet, &target, &request, FROZEN_TIMEOUT);
+    case.log(&exchange);
+    let merged = State::of(&[&state.writes[..], &[STALE_AMOUNT]].concat());
+    match exchange.reply {
+        Reply::Confirmed(response) => {
+            let is_stale = case.item().value_in(&response.value().unwrap_or_default()) == STALE_AMOUNT;
+            case.count(match is_stale {
+                true => "thawed writes that missed the extension",
+                false => "thawed writes that saw the extension",
+            });
+            case.record.states = vec![merged];
+        }
+        Reply::InDoubt => case.record.states.push(merged),
+        Reply::Unavailable => {}
+        Reply::Rejected(code) if code == "bad_context" => {}
+        Reply::Rejected(code) => return Err(case.fail(Kind::Answer, &format!("a write is rejected with {code}"))),
+    }
+    Ok(())
+}
+
+/// A rate limiter: the same key is used for one window after another, and each starts empty.
+fn fixed_windows(case: &mut Case<'_>) -> Result<(), Stop> {
+    let mut step = 0;
+    for _ in 0..1 + case.rng.below(3) {
+        let end = Ttl::At(system_now_ms() + 1_500 + case.rng.below(2_000));
+        let writes = if case.item().leaf == DataType::IVar { 1 } else { 1 + case.rng.below(3) };
+        for nth in 0..writes {
+            let ttl = if nth > 0 && case.one_in(2) { Ttl::Keep } else { end };
+            let number = if nth == 0 { amount(step) } else { next_number(case, step) };
+            case.write(number, ttl)?;
+            step += 1;
+        }
+        case.count(match case.item().class() {
+            Class::Counter => "fixed windows: rate limiters",
+            Class::Set | Class::Register | Class::Flag => "fixed windows: other types",
+        });
+        expire(case)?;
+    }
+    let has_expired = case.state()?.phase(Span::since(system_now_ms())) == Phase::Expired;
+    if has_expired && has_trigger_type(case.item()) && case.one_in(2) {
+        // The counter is only hidden so far, and a trigger must not see it either.
+        case.define_trigger(1, 0);
+    } else if has_expired && case.one_in(2) {
+        // This generation has no TTL, and must still be there when the earlier ones are freed.
+        case.write(amount(step), Ttl::Keep)?;
+        case.read()?;
+    }
+    Ok(())
+}
+
+/// Waits for the deadline, and checks that the item is gone.
+fn expire(case: &mut Case<'_>) -> Result<(), Stop> {
+    let Some(deadline) = case.state()?.deadline else { return Ok(()) };
+    case.sleep_past(deadline);
+    if case.item().leaf == DataType::BCounter && case.one_in(2) {
+        case.write(-1, Ttl::Keep)?;
+    }
+    // Without a read in between, the next write follows the deadline more closely.
+    if case.one_in(4) { Ok(()) } else { case.read() }
+}
+
+/// Each write has its own bit, so a wrong total shows which writes it lacks. The lowest bits leave
+/// room for decrements.
+fn amount(step: u64) -> i64 {
+    64 << step
+}
+
+fn next_number(case: &mut Case<'_>, step: u64) -> i64 {
+    if case.item().can_decrement() && case.one_in(2) { -1 } else { amount(step) }
+}
+
+fn has_trigger_type(item: &Item) -> bool {
+    item.parent.is_none() && item.leaf == DataType::GCounter
+}

@@ -1,0 +1,58 @@
+//! Nodes that are killed and later restarted from their data directory. Their state then lacks
+//! everything that happened meanwhile, such as TTL extensions and deletions.
+
+use std::path::Path;
+use std::process::Command;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use anyhow::{Context, Result};
+
+use super::{Kind, Scene, Whom, start};
+use crate::application::StateFolder;
+use crate::process::program_file;
+use crate::soak::fleet::Fleet;
+
+pub(super) const KIND: Kind = Kind { name: "old-state", whom: Whom::Replicas, times: 1, is_long: false, strike };
+
+/// How long the node runs before it is killed, in milliseconds: from, to.
+const RUNS_MS: (u64, u64) = (3_000, 6_000);
+/// How long it is down. The longest time exceeds a short TTL plus the 20 s until an item is freed.
+const DOWN_MS: (u64, u64) = (5_000, 30_000);
+
+/// Replaces a node with one that saves its state, and schedules that node's kill and restart.
+fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
+    let (slot, runs, down) = (scene.mortal(), scene.between(RUNS_MS), scene.between(DOWN_MS));
+    let directory = StateFolder::new()?;
+    let Some(former) = scene.take_awake(slot) else { return Ok(None) };
+    former.kill()?;
+    let name = start_in(scene.fleet, slot, &directory.state())?;
+    let description = format!("{name} saves its state for {:.1} s", runs.as_secs_f64());
+    let killed_at: Arc<OnceLock<Instant>> = Arc::default();
+    let on_kill = Arc::clone(&killed_at);
+    scene.later(runs, move |fleet| {
+        let Some(node) = fleet.native(slot).node.take_if(|node| node.name() == name) else {
+            return Ok(format!("{name} has already stopped"));
+        };
+        on_kill.get_or_init(Instant::now);
+        node.kill()?;
+        Ok(format!("{name} is killed"))
+    });
+    scene.later(runs + down, move |fleet| {
+        let Some(killed_at) = killed_at.get() else { return Ok(format!("slot {slot} needs no restart")) };
+        let name = start_in(fleet, slot, &directory.state())?;
+        fleet.timeline.returned_after(killed_at.elapsed());
+        fleet.cases.count("nodes restarted from old state");
+        fleet.native(slot).directory = Some(directory);
+        Ok(format!("{name} has restarted from state that is {:.1} s old", killed_at.elapsed().as_secs_f64()))
+    });
+    Ok(Some(description))
+}
+
+/// Starts a node with this data directory, and returns its name.
+fn start_in(fleet: &Fleet, slot: usize, directory: &Path) -> Result<String> {
+    let directory = directory.to_str().context("the temporary directory's path is not UTF-8")?;
+    let arguments = ["--data", directory, "--save-seconds", "1"];
+    start(|| fleet.start_native_by(slot, Command::new(program_file()?), &arguments))?;
+    Ok(fleet.native(slot).node.as_ref().context("the node was just started")?.name().to_owned())
+}

@@ -1,0 +1,84 @@
+//! When replicas were away or had a wrong clock, in milliseconds since 1970.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dayfly_engine::world::system_now_ms;
+
+/// A closed interval of wall-clock time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Span {
+    /// Its start.
+    pub from_ms: u64,
+    /// Its end.
+    pub to_ms: u64,
+}
+
+impl Span {
+    /// The interval from `from_ms` until now.
+    pub fn since(from_ms: u64) -> Self {
+        Self { from_ms, to_ms: system_now_ms() }
+    }
+
+    fn overlaps(self, other: Self) -> bool {
+        self.from_ms <= other.to_ms && other.from_ms <= self.to_ms
+    }
+}
+
+/// The faults that matter for TTLs.
+#[derive(Debug, Default)]
+pub struct Timeline {
+    absences: Mutex<Vec<Span>>,
+    wrong_clocks: Mutex<Vec<Span>>,
+}
+
+impl Timeline {
+    /// Records that a replica has just returned with the state that it had `away` ago.
+    pub fn returned_after(&self, away: Duration) {
+        lock(&self.absences).push(Span::since(system_now_ms() - away.as_millis() as u64));
+    }
+
+    /// Whether a replica was away for all of `span` and returned afterwards.
+    pub fn was_replica_away(&self, span: Span) -> bool {
+        lock(&self.absences).iter().any(|away| away.from_ms <= span.from_ms && span.to_ms <= away.to_ms)
+    }
+
+    /// Records that a replica with a wrong clock is about to start. Returns the index for
+    /// [`Self::end_wrong_clock`].
+    pub fn begin_wrong_clock(&self) -> usize {
+        let mut spans = lock(&self.wrong_clocks);
+        spans.push(Span { from_ms: system_now_ms(), to_ms: u64::MAX });
+        spans.len() - 1
+    }
+
+    /// Records that the replica has stopped. If its clock was ahead, so are the hybrid logical
+    /// clocks of the others, until real time has caught up.
+    pub fn end_wrong_clock(&self, index: usize, ahead: Duration) {
+        lock(&self.wrong_clocks)[index].to_ms = system_now_ms() + ahead.as_millis() as u64;
+    }
+
+    /// Whether some clock was wrong at any time in `span`.
+    pub fn was_clock_wrong(&self, span: Span) -> bool {
+        lock(&self.wrong_clocks).iter().any(|wrong| wrong.overlaps(span))
+    }
+}
+
+fn lock(spans: &Mutex<Vec<Span>>) -> MutexGuard<'_, Vec<Span>> {
+    spans.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clock_that_was_ahead_counts_until_real_time_has_caught_up() {
+        let (timeline, start) = (Timeline::default(), system_now_ms());
+        let at = |ms: u64| Span { from_ms: ms, to_ms: ms };
+        let index = timeline.begin_wrong_clock();
+        assert!(!timeline.was_clock_wrong(at(start - 1)) && timeline.was_clock_wrong(at(start + 86_400_000)));
+        timeline.end_wrong_clock(index, Duration::from_secs(30));
+        assert!(timeline.was_clock_wrong(at(start + 30_000)));
+        assert!(!timeline.was_clock_wrong(at(system_now_ms() + 30_001)));
+    }
+}
