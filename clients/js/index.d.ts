@@ -76,6 +76,11 @@ export interface Options extends Omit<CallOptions, "signal"> {
   idempotency?: boolean;
   /** From `session.export()`. If false, requests do not wait for earlier writes. */
   session?: string | false;
+  /**
+   * How long the session waits for writes that may be either delayed or lost, before one call fails
+   * with `session_lost`. Default: 20,000. With `Infinity` it waits indefinitely.
+   */
+  lossTimeoutMs?: number;
   /** Accepts reads from a replica that is still being filled. */
   acceptIncomplete?: boolean;
   /** Reads a number as a `JsonNumber` where JavaScript would write it differently. */
@@ -229,7 +234,10 @@ export interface Session {
 
 export class DayflyError extends Error {
   constructor(code: string, message: string, details?: { status?: number; cause?: unknown });
-  /** A code of the HTTP API, or `unreachable`, `timeout`, `aborted`, `incomplete`, `bad_answer`. */
+  /**
+   * A code of the HTTP API, or `unreachable`, `timeout`, `aborted`, `incomplete`, `bad_answer`,
+   * `session_lost`, `client_error`.
+   */
   code: string;
   status: number | undefined;
   /** `refused`: this call wrote nothing. `unknown`: it may have. */

@@ -16,7 +16,7 @@ import { CALL_OPTIONS, query, Transport, WRITE_OPTIONS } from "./transport.js";
 import { watch, WATCH_OPTIONS } from "./watch.js";
 
 const CONNECTION_OPTIONS = ["token", "tokenHeader", "headers", "fetch", "timeoutMs", "deadlineMs", "onRetry"];
-const DATA_OPTIONS = ["idempotency", "session", "acceptIncomplete", "exactNumbers"];
+const DATA_OPTIONS = ["idempotency", "session", "lossTimeoutMs", "acceptIncomplete", "exactNumbers"];
 
 /** A client of one cluster. index.d.ts documents its methods. */
 export class Dayfly {

@@ -3,12 +3,15 @@
 
 /** The server refuses tokens with more writers. */
 const WRITERS_MAX = 16;
+export const EMPTY_TOKEN = "01";
 const ENTRIES = /(.{32})(fb.{4}|fc.{8}|fd.{16}|[^f].|f[\da])/gy;
 
 /** The writes of a client, which a replica must have seen before it answers. */
 export class Session {
   /** Sequence numbers by writer id, the most recently used last. */
   #writers = new Map();
+  /** The replica that acknowledged a writer's last write; absent for imported tokens. */
+  #replicas = new Map();
   /** A token of a later version, which only the server can join. */
   opaque = "";
 
@@ -17,6 +20,17 @@ export class Session {
   }
 
   import(token) {
+    this._join(token, undefined);
+  }
+
+  clear() {
+    this.#writers.clear();
+    this.#replicas.clear();
+    this.opaque = "";
+  }
+
+  /** @param {string | undefined} replica */
+  _join(token, replica) {
     if (typeof token !== "string" || !/^[!-~]{0,4096}$/.test(token)) {
       throw new TypeError("a session must be a string from session.export()");
     }
@@ -27,13 +41,34 @@ export class Session {
       const before = this.#writers.get(id) ?? 0n;
       this.#writers.delete(id);
       this.#writers.set(id, number > before ? number : before);
+      if (number > before) this.#replicas.delete(id);
+      if (number >= before && replica) this.#replicas.set(id, replica);
     }
-    this.#writers = new Map([...this.#writers].slice(-WRITERS_MAX));
+    for (const id of [...this.#writers.keys()].slice(0, -WRITERS_MAX)) this.#forget(id);
   }
 
-  clear() {
-    this.#writers.clear();
-    this.opaque = "";
+  /**
+   * Splits the token by writer, and maps each part to the replica that acknowledged it, if known.
+   * @returns {Map<string, string | undefined>}
+   */
+  _origins() {
+    if (this.opaque) return new Map([[this.opaque, undefined]]);
+    return new Map([...this.#writers].map(([id, number]) => [encode([[id, number]]), this.#replicas.get(id)]));
+  }
+
+  /** Stops waiting for these parts of a token. Returns whether the session had any of them. */
+  _discard(/** @type {Iterable<string>} */ parts) {
+    const before = this.export();
+    for (const part of parts) {
+      if (part === this.opaque) this.clear();
+      for (const [id, number] of decode(part) ?? []) if (this.#writers.get(id) === number) this.#forget(id);
+    }
+    return this.export() !== before;
+  }
+
+  #forget(/** @type {string} */ id) {
+    this.#writers.delete(id);
+    this.#replicas.delete(id);
   }
 }
 

@@ -1,5 +1,6 @@
 import { DayflyError, errorOf } from "./error.js";
 import { parse, stringify } from "./json.js";
+import { LossDetector, probe } from "./loss.js";
 import { Session } from "./session.js";
 import { aborted, sleep, within } from "./time.js";
 
@@ -8,6 +9,9 @@ export const WRITE_OPTIONS = [...CALL_OPTIONS, "idempotencyKey", "observed"];
 
 const BACKOFF_FIRST_MS = 100;
 const BACKOFF_MAX_MS = 2000;
+/** How long a replica may wait for the session's writes before the client checks for a loss. */
+const SESSION_WAIT_SECONDS = 1;
+const LOST = "earlier writes of this session appear to be lost, and the session no longer waits for them";
 /** Node's codes for a request that was never sent. Browsers do not tell. */
 const NOT_SENT = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
 /** The codes of 503 that always mean that nothing was applied. */
@@ -18,6 +22,7 @@ export class Transport {
   session = new Session();
   #urls;
   #options;
+  #losses;
   /** A client stays with a replica until it fails, since that one has its writes already. */
   #current = 0;
 
@@ -26,6 +31,7 @@ export class Transport {
     if (this.#urls.length === 0) throw new TypeError("give at least one URL");
     this.#options = options;
     this.session.import(options.session || "");
+    this.#losses = new LossDetector(this.#urls, this.session, options.lossTimeoutMs);
   }
 
   parse(text) {
@@ -39,36 +45,62 @@ export class Transport {
 
   /** `request` has `path`, and may have `method`, `body`, `headers`, `prefer`, `write`, `stream`, `until`, `admin`. */
   async send(request, options) {
+    const body = request.body === undefined ? undefined : stringify(request.body);
+    const call = { ...request, body, headers: this.#headers(request, options), inDoubt: false };
+    try {
+      return await this.#retry(call, options);
+    } catch (cause) {
+      if (cause instanceof DayflyError) throw explain(cause, call);
+      // For example an exception of `onRetry`. The caller must still learn that the write was sent.
+      throw call.inDoubt ? explain(new DayflyError("client_error", String(cause), { cause }), call) : cause;
+    }
+  }
+
+  /** Sets `request.inDoubt` once some attempt at a write may have been applied. */
+  async #retry(request, options) {
     const { signal, deadlineMs = this.#options.deadlineMs ?? 30_000, onRetry = this.#options.onRetry } = options;
     const end = performance.now() + deadlineMs;
     const left = () => end - performance.now();
     const timeoutMs = this.#options.timeoutMs ?? 10_000;
-    const body = request.body === undefined ? undefined : stringify(request.body);
-    const headers = this.#headers(request, options);
-    let inDoubt = false;
-    let error;
+    const { headers } = request;
+    /** @type {import("./loss.js").Get} */
+    const get = (url, path, own, maxMs) => {
+      const limitMs = Math.max(1, Math.min(timeoutMs, left(), maxMs));
+      return this.#get(url, { path, admin: true, headers: this.#headers({ headers: own }, options) }, limitMs, signal);
+    };
+    let error, finding;
     for (let tries = 1, index = this.#current; ; tries++) {
-      try {
-        await this.#authorize(headers, left(), signal);
-      } catch (cause) {
-        error = cause;
-        break;
-      }
+      await this.#authorize(headers, left(), signal);
+      const url = this.#urls[index];
+      // Another call may have removed lost writes from the session meanwhile.
+      const after = this.#attachSession(request);
+      // A replica that lacks the session's writes would open the stream and stay silent.
+      /** @type {any} */
+      let result = request.stream && after ? await probe(get, url, after) : undefined;
       const limitMs = Math.max(1, Math.min(timeoutMs, left()));
-      const result = await this.#attempt(this.#urls[index], { ...request, headers, body }, limitMs, signal);
+      if (!result?.retry) {
+        const isInQuestion = after && finding !== "present" && !request.stream;
+        result = await this.#attempt(url, request, limitMs, waitSeconds(limitMs, isInQuestion), signal);
+      }
+      request.inDoubt ||= request.write && (!result.error || result.inDoubt);
       if (!result.error) {
-        if (request.write) this.session.import(result.headers.get("dayfly-context") ?? "");
+        this.#losses.dismiss(after);
+        const header = (/** @type {string} */ name) => result.headers.get(name) ?? "";
+        if (request.write) this.session._join(header("dayfly-context"), header("dayfly-replica"));
         return { ...result, index };
       }
       // An attempt that the deadline cut short says less than the one before it.
       if (!error || result.error.code !== "timeout" || limitMs === timeoutMs) error = result.error;
-      inDoubt ||= request.write && result.inDoubt;
+      const { inDoubt } = request;
       // A key of the caller's may have been used by an earlier call, so it is never dropped.
       if (error.code === "needs_upgrade" && headers.has("idempotency-key") && !inDoubt && !options.idempotencyKey) {
         headers.delete("idempotency-key");
         continue;
       }
       if (!result.retry) break;
+      finding = after && result.error.code === "not_yet" ? await this.#losses.check(get, url, after) : undefined;
+      if (finding === "lost") throw new DayflyError("session_lost", LOST, { status: 503 });
+      if (finding && finding !== "unknown") request.isSessionAhead = finding === "missing";
       // A proxy may hold back even the headers of a stream until it has an event. Without an id it has one at once.
       if (error.code === "timeout") headers.delete("last-event-id");
       this.leave(index);
@@ -81,7 +113,30 @@ export class Transport {
       // Timers may fire a little early.
       if (left() < 5) break;
     }
-    throw explain(error, request, headers, inDoubt);
+    throw error;
+  }
+
+  /** A single attempt that reports every failure in its result. */
+  async #get(url, request, limitMs, signal) {
+    try {
+      await this.#authorize(request.headers, limitMs, signal);
+    } catch (/** @type {any} */ error) {
+      return { error };
+    }
+    return this.#attempt(url, request, limitMs, 0, signal);
+  }
+
+  /** Puts the session's current token into the headers, and returns it; "" if there is none. */
+  #attachSession(request) {
+    const token = request.admin || this.#options.session === false ? "" : this.session.export();
+    const opaque = request.write ? this.session.opaque : "";
+    const next = { "dayfly-after": token, "dayfly-context": opaque };
+    for (const [name, value] of Object.entries(next)) {
+      if (value) request.headers.set(name, value);
+      else if (request.attached?.[name]) request.headers.delete(name);
+    }
+    request.attached = next;
+    return token;
   }
 
   #headers(request, options) {
@@ -89,7 +144,6 @@ export class Transport {
     const set = (name, value) => value && headers.set(name, value);
     for (const [name, value] of Object.entries(request.headers ?? {})) set(name, value);
     if (request.body !== undefined) set("content-type", "application/json");
-    if (!request.admin && this.#options.session !== false) set("dayfly-after", this.session.export());
     if (!request.write) return headers;
     if ("observed" in options && !(options.observed && typeof options.observed === "string")) {
       throw new TypeError("observed must be the string that a read gave; leave it out to remove regardless");
@@ -100,7 +154,6 @@ export class Transport {
     }
     set("idempotency-key", key);
     set("dayfly-observed", options.observed);
-    set("dayfly-context", this.session.opaque);
     return headers;
   }
 
@@ -118,12 +171,11 @@ export class Transport {
     headers.set(tokenHeader, `Bearer ${token}`);
   }
 
-  /** Gives an answer, or `{error, retry, inDoubt}`. */
-  async #attempt(url, request, limitMs, signal) {
+  /** Returns a response, or `{error, retry, inDoubt}`. The replica may delay it for `seconds`. */
+  async #attempt(url, request, limitMs, seconds, signal) {
     // An embedded engine may lack AbortController.
     const controller = globalThis.AbortController ? new AbortController() : undefined;
-    // Half of the limit, so that a replica that waits can be told from one that is frozen.
-    const wait = `wait=${Math.min(600, Math.max(1, Math.floor(limitMs / 2000)))}`;
+    const wait = `wait=${seconds}`;
     request.headers.set("prefer", request.prefer ? `${request.prefer}, ${wait}` : wait);
     try {
       return await within(limitMs, signal, this.#exchange(url, request, controller?.signal));
@@ -132,7 +184,8 @@ export class Transport {
       if (signal?.aborted) return { error: aborted(signal), retry: false, inDoubt: true };
       const code = cause instanceof DayflyError ? cause.code : "unreachable";
       const error = new DayflyError(code, `${url}: ${cause?.cause?.message || cause?.message}`, { cause });
-      return { error, retry: true, inDoubt: !NOT_SENT.includes(cause?.cause?.code) };
+      const reason = cause?.cause?.code;
+      return { error, retry: true, inDoubt: !NOT_SENT.includes(reason), isDown: reason === "ECONNREFUSED" };
     }
   }
 
@@ -147,11 +200,12 @@ export class Transport {
       return { headers, stream: response.body };
     }
     const text = await response.text();
+    if (status === 304 && request.headers.has("if-none-match")) return { headers };
     const error = ok && !request.stream ? undefined : errorOf(url, status, text);
     if (error && error.code !== "no_such_key") {
       const failed = status >= 500 && status !== 507;
       const refused = NOT_APPLIED.includes(error.code) || (error.code === "no_replica" && headers.has("retry-after"));
-      return { error, retry: failed || status === 429 || status === 408, inDoubt: failed && !refused };
+      return { error, headers, retry: failed || status === 429 || status === 408, inDoubt: failed && !refused };
     }
     const acceptIncomplete = request.write || request.admin || this.#options.acceptIncomplete;
     if (headers.get("dayfly-complete") === "false" && !acceptIncomplete) {
@@ -183,11 +237,20 @@ export function segment(name) {
   return encodeURIComponent(name);
 }
 
-function explain(error, request, headers, inDoubt) {
-  if (error.code === "not_yet" && request.until) {
+/** How long a replica may hold its response back. */
+function waitSeconds(/** @type {number} */ limitMs, /** @type {unknown} */ isSessionInQuestion) {
+  // Half of the limit, to distinguish a waiting replica from a frozen one.
+  const half = Math.floor(limitMs / 2000);
+  return isSessionInQuestion ? Math.min(SESSION_WAIT_SECONDS, half) : Math.min(600, Math.max(1, half));
+}
+
+function explain(error, { headers, inDoubt, until, isSessionAhead }) {
+  if (error.code === "not_yet" && isSessionAhead && headers.has("dayfly-after")) {
+    error.message = "no replica has this session's writes yet: try again, or call session.clear() to stop waiting";
+  } else if (error.code === "not_yet" && until) {
     error.message = "the value was not reached before the deadline";
-  } else if (["not_yet", "bad_context"].includes(error.code) && headers.has("dayfly-after")) {
-    error.message += ". If this session is damaged or its writes are lost, session.clear() begins anew";
+  } else if (error.code === "bad_context" && headers.has("dayfly-after")) {
+    error.message += ". If this session is damaged, session.clear() resets it";
   }
   if (inDoubt) {
     error.outcome = "unknown";

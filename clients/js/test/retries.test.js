@@ -64,14 +64,26 @@ test("the deadline ends a call whose fetch or token never comes", async () => {
   await assert.rejects(write({ token: never }), { code: "no_token", outcome: "refused" });
 });
 
-test("a session whose writes are lost gives an error, and can be cleared or turned off", async () => {
+test("a session without a loss timeout can be cleared or turned off", async () => {
   const context = { "dayfly-context": `01${"ab".repeat(16)}01` };
   const fetch = async (_, { headers }) => (headers["dayfly-after"] ? refusal(503, "not_yet") : ok(context));
-  const [db, without] = [undefined, false].map((session) => new Dayfly("http://a.invalid", { fetch, session }));
+  const [db, without] = [undefined, false].map(
+    (session) => new Dayfly("http://a.invalid", { fetch, session, lossTimeoutMs: Infinity }),
+  );
   for (const client of [db, without, without]) await client.gcounter("n").increment();
   await assert.rejects(db.gcounter("n").get({ deadlineMs: 200 }), { code: "not_yet", message: /session.clear/ });
   db.session.clear();
   assert.equal(await db.gcounter("n").get(), 1);
+});
+
+test("an exception after a write was sent leaves its outcome unknown", async () => {
+  const onRetry = () => {
+    throw new RangeError("a bug in a callback");
+  };
+  const unknown = { code: "client_error", outcome: "unknown", idempotencyKey: /^\w{32}$/ };
+  await assert.rejects(scripted([LOST], { onRetry }).counter.increment(), unknown);
+  await assert.rejects(scripted([ok({ "dayfly-context": "not a token" })]).counter.increment(), unknown);
+  await assert.rejects(scripted([refusal(503, "busy")], { onRetry }).counter.increment(), RangeError);
 });
 
 test("a watch whose answer is held back asks afresh, and repeats nothing", async () => {

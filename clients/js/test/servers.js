@@ -29,7 +29,8 @@ export async function eventually(check) {
 export async function start(t, program, args, { ready = /"listening":"(.*?)"/, stop = "SIGKILL", ...options } = {}) {
   const child = spawn(program, args, { stdio: ["ignore", "pipe", "pipe"], ...options });
   const ended = once(child, "exit");
-  const server = { output: "", signal: (name) => child.kill(name), kill: () => (child.kill(stop), ended) };
+  const end = (name) => (child.kill(name), ended);
+  const server = { output: "", signal: (name) => child.kill(name), end, kill: () => end(stop) };
   t.after(server.kill);
   let log = "";
   child.stderr.on("data", (bytes) => (log += bytes));
@@ -40,7 +41,7 @@ export async function start(t, program, args, { ready = /"listening":"(.*?)"/, s
   return server;
 }
 
-async function dayfly(t, args) {
+export async function dayfly(t, args) {
   const listen = args.includes("--listen") ? [] : ["--listen", "127.0.0.1:0"];
   const server = await start(t, setting("DAYFLY"), [...args, ...listen, "--json"]);
   await eventually(async () => {
