@@ -1,4 +1,4 @@
-"""Real `dayfly node` processes."""
+"""Real `dayfly node` and `dayfly up` processes."""
 
 import json
 import os
@@ -33,16 +33,39 @@ def wait_for(condition: Callable[[], object]) -> None:
         time.sleep(0.05)
 
 
+def node_command(*flags: str) -> list[str]:
+    """The arguments for the nodes of a new cluster."""
+    return ["node", "--retention", "600", "--cluster", f"py-{uuid.uuid4().hex[:12]}", *flags]
+
+
+@contextmanager
+def launch(*arguments: str, listen: str = "127.0.0.1:0") -> Iterator[Node]:
+    """Runs `dayfly`, and ends it with SIGKILL."""
+    command = [variable("DAYFLY"), *arguments, "--json", "--listen", listen]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        try:
+            assert process.stdout
+            yield Node(process, json.loads(process.stdout.readline())["listening"])
+        finally:
+            process.kill()
+
+
+def is_ready(node: Node) -> bool:
+    return httpx.get(f"{node.url}/readyz", timeout=PATIENCE).is_success
+
+
+@contextmanager
+def serve(*arguments: str, listen: str = "127.0.0.1:0") -> Iterator[Node]:
+    """Like `launch`, but waits until the server is ready."""
+    with launch(*arguments, listen=listen) as node:
+        wait_for(lambda: is_ready(node))
+        yield node
+
+
 @contextmanager
 def cluster(size: int, *flags: str) -> Iterator[list[Node]]:
-    command = [variable("DAYFLY"), "node", "--json", "--listen", "127.0.0.1:0", "--retention", "600", *flags]
-    command += ["--broker", variable("DAYFLY_TEST_BROKER"), "--cluster", f"py-{uuid.uuid4().hex[:12]}"]
-    with ExitStack() as stack, httpx.Client(timeout=PATIENCE) as http:
-        nodes = []
-        for _ in range(size):
-            process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE))
-            stack.callback(process.kill)
-            assert process.stdout
-            nodes.append(Node(process, json.loads(process.stdout.readline())["listening"]))
-        wait_for(lambda: all(http.get(f"{node.url}/readyz").is_success for node in nodes))
+    command = node_command("--broker", variable("DAYFLY_TEST_BROKER"), *flags)
+    with ExitStack() as stack:
+        nodes = [stack.enter_context(launch(*command)) for _ in range(size)]
+        wait_for(lambda: all(map(is_ready, nodes)))
         yield nodes

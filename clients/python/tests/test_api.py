@@ -183,9 +183,9 @@ def test_a_session_sees_its_writes_at_a_replica_that_lags() -> None:
         assert b.session.export() == ""
 
 
-def test_a_session_that_outlived_its_database_fails_and_can_be_reset(db: Client) -> None:
+def test_a_session_without_a_loss_timeout_can_be_reset(db: Client) -> None:
     db.gcounter("wiped").increment()
-    with cluster(1) as [node], Client(node.url, deadline=3) as new:
+    with cluster(1) as [node], Client(node.url, deadline=3, loss_timeout=None) as new:
         new.session.join(db.session.export())
         counter = new.gcounter("wiped")
         for attempt in (counter.get, lambda: next(counter.watch()), lambda: counter.until(1, timeout=0.1)):
@@ -241,6 +241,7 @@ BAD_INPUT: dict[str, Callable[[Any], object]] = {
     "at least one URL": lambda _: Client([]),
     "has the form": lambda _: Client("127.0.0.1:8080"),
     "deadline must": lambda _: Client(deadline=0),
+    "loss_timeout must": lambda _: Client(loss_timeout=0),
     "1 to 1024 bytes": lambda db: db.orset(""),
     "a name is a str": lambda db: db.orset(7),
     "expected a list": lambda db: db.orset("bad").add("anna"),

@@ -1,5 +1,7 @@
 """Answers that real nodes cannot be made to give at will, from a scripted transport without sockets."""
 
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterator
 from itertools import islice
 from typing import Any
 
@@ -7,7 +9,7 @@ import httpx
 import pytest
 from httpx import Response
 
-from dayfly import Client, OutcomeUnknown, Refused
+from dayfly import AsyncClient, Client, OutcomeUnknown, Refused
 
 
 class Script:
@@ -116,3 +118,48 @@ def test_a_watch_resumes_after_its_last_whole_event_with_a_new_token() -> None:
     assert script.sent("last-event-id") == [None, "1", "1"]
     assert script.sent("authorization") == ["Bearer x", "Bearer y", "Bearer z"]
     assert script.hosts() == "aba"
+
+
+class BrokenBody(httpx.SyncByteStream, httpx.AsyncByteStream):
+    def __iter__(self) -> Iterator[bytes]:
+        raise KeyError("a bug in a transport")
+
+    def __aiter__(self) -> AsyncIterator[bytes]:
+        raise KeyError("a bug in a transport")
+
+
+def raising(exception: Exception) -> Response:
+    raise exception
+
+
+AFTER_SENDING: dict[str, Callable[[], Response]] = {
+    "transport": lambda: raising(KeyError("a bug in a transport")),
+    "event loop": lambda: raising(RuntimeError("Event loop is closed")),
+    "socket": lambda: raising(OSError("bad file descriptor")),
+    "body": lambda: Response(200, stream=BrokenBody()),
+    "session token": lambda: ok(context="not a token"),
+}
+
+
+@pytest.mark.parametrize("failure", AFTER_SENDING)
+def test_any_failure_after_sending_is_an_unknown_outcome(failure: str) -> None:
+    transport = httpx.MockTransport(lambda _: AFTER_SENDING[failure]())
+    blocking = Client("http://a.invalid", http=httpx.Client(transport=transport), deadline=0.1)
+    awaited = AsyncClient("http://a.invalid", http=httpx.AsyncClient(transport=transport), deadline=0.1)
+    writes: list[Callable[[], int]] = [
+        blocking.gcounter("n").increment,
+        lambda: asyncio.run(awaited.gcounter("n").increment()),
+    ]
+    for write in writes:
+        with pytest.raises(OutcomeUnknown) as unknown:
+            write()
+        assert unknown.value.idempotency_key
+
+
+def test_a_failing_token_callback_hides_no_earlier_attempt() -> None:
+    script = Script(Response(502), token=["only"].pop)
+    with pytest.raises(OutcomeUnknown) as unknown:
+        script.counter.increment()
+    assert isinstance(unknown.value.__cause__, IndexError)
+    with pytest.raises(IndexError):
+        script.counter.increment()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import httpx
@@ -12,6 +13,7 @@ from ._cluster import Cluster, Request, Settings
 from ._definitions import Trigger, View
 from ._drivers import Asyncio, Blocking, Emit, Plan, StreamPlan, T
 from ._handles import Handle, Handles
+from ._loss import LossDetector
 from ._methods import M, call, stream
 from ._retries import Requester
 from ._session import Session
@@ -35,15 +37,13 @@ if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
 _USUAL_URL = "http://127.0.0.1:8080"
-# Each watch holds a connection, so with a limit watches could starve all other calls.
-_LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=32)
 
 
 class _Database(Handles[M]):
-    def __init__(self, mode: M, cluster: Cluster, owns_http: bool) -> None:
+    def __init__(self, mode: M, cluster: Cluster) -> None:
         super().__init__(mode)
-        self._requester = Requester(cluster, Session())
-        self._owns_http = owns_http
+        self._requester = Requester(cluster, Session(), LossDetector(cluster))
+        self._owns_http = True
 
     @property
     def session(self) -> Session:
@@ -54,7 +54,7 @@ class _Database(Handles[M]):
         """A client with a new, shared or exported session. It uses this one's connections and needs no closing."""
         other = copy.copy(self)
         session = session if isinstance(session, Session) else Session(session)
-        other._requester, other._owns_http = Requester(self._requester.cluster, session), False
+        other._requester, other._owns_http = replace(self._requester, session=session), False
         return other
 
     def view(self, name: str) -> View[M]:
@@ -156,18 +156,24 @@ def _listing(prefix: str, type: str | None, **more: str | int | None) -> Request
 
 
 class Client(_Database[Blocking]):
-    """A blocking client of the replicas at these URLs. Threads may share it. The README lists the settings."""
+    """A blocking client of the replicas at these URLs. The README lists the settings.
+
+    Threads may share it, and it may be used on both sides of a `fork`.
+    """
 
     def __init__(
-        self, urls: str | Sequence[str] = _USUAL_URL, *, http: httpx.Client | None = None, **settings: Unpack[Settings]
+        self,
+        urls: str | Sequence[str] = _USUAL_URL,
+        *,
+        http: httpx.Client | Callable[[], httpx.Client] | None = None,
+        **settings: Unpack[Settings],
     ) -> None:
-        mode = Blocking(http or httpx.Client(limits=_LIMITS))
-        super().__init__(mode, Cluster(mode.http, urls, **settings), http is None)
+        super().__init__(Blocking(http), Cluster(urls, **settings))
 
     def close(self) -> None:
-        """Closes the connections, unless `http` was the caller's."""
+        """Closes the connections of this process, unless `http` was the caller's client."""
         if self._owns_http:
-            self._mode.http.close()
+            self._mode.close()
 
     def __enter__(self) -> Self:
         return self
@@ -177,22 +183,27 @@ class Client(_Database[Blocking]):
 
 
 class AsyncClient(_Database[Asyncio]):
-    """`Client` for asyncio: calls are awaited, and watches and listings take `async for`."""
+    """`Client` for asyncio: calls are awaited, and watches and listings take `async for`.
+
+    It may be used in several event loops, one after the other or in different threads.
+    """
 
     def __init__(
         self,
         urls: str | Sequence[str] = _USUAL_URL,
         *,
-        http: httpx.AsyncClient | None = None,
+        http: httpx.AsyncClient | Callable[[], httpx.AsyncClient] | None = None,
         **settings: Unpack[Settings],
     ) -> None:
-        mode = Asyncio(http or httpx.AsyncClient(limits=_LIMITS))
-        super().__init__(mode, Cluster(mode.http, urls, **settings), http is None)
+        super().__init__(Asyncio(http), Cluster(urls, **settings))
 
     async def aclose(self) -> None:
-        """Closes the connections, unless `http` was the caller's."""
+        """Closes the connections of this event loop, unless `http` was the caller's client.
+
+        Those of other loops are closed when their loop ends.
+        """
         if self._owns_http:
-            await self._mode.http.aclose()
+            await self._mode.aclose()
 
     async def __aenter__(self) -> Self:
         return self

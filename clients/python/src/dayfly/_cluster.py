@@ -10,11 +10,13 @@ from typing import Any, TypedDict
 
 import httpx
 
-from ._drivers import Open, Plan, Receive, Resolve
+from ._drivers import Acquire, Open, Plan, Receive, Resolve
 
 EVENTS = "text/event-stream"
 Token = str | Callable[[], str | Awaitable[str]] | None
 _NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
+# asyncio raises RuntimeError if the caller's httpx client has a connection of another event loop.
+CONNECTION_ERRORS = (httpx.RequestError, OSError, RuntimeError)
 
 
 class Settings(TypedDict, total=False):
@@ -24,6 +26,7 @@ class Settings(TypedDict, total=False):
     deadline: float
     silence: float
     idempotency: bool
+    loss_timeout: float | None
 
 
 @dataclass
@@ -34,6 +37,10 @@ class Request:
     body: str | None = None
     headers: dict[str, str] = field(default_factory=dict)
     is_write: bool = False
+    # Whether some attempt at this write may have been applied.
+    in_doubt: bool = False
+    # Replaces the URL of the replica.
+    base: str | None = None
 
     @property
     def is_stream(self) -> bool:
@@ -55,11 +62,15 @@ class Failure:
     is_transient: bool = True
     # If the request was a write, it may have been applied.
     in_doubt: bool = False
+    # No connection could be opened, and not because of a timeout.
+    is_down: bool = False
+    # The name of the replica that responded, and whether it has finished bootstrapping.
+    replica: str | None = None
+    is_complete: bool = True
 
 
 @dataclass
 class Cluster:
-    http: httpx.Client | httpx.AsyncClient
     urls: Sequence[str]
     token: Token = field(default=None, repr=False)
     headers: Mapping[str, str] = field(default_factory=dict, repr=False)
@@ -68,6 +79,7 @@ class Cluster:
     # A quiet stream has a keep-alive every 15 seconds, on Lambda every 25.
     silence: float = 30
     idempotency: bool = True
+    loss_timeout: float | None = 20
     # The index of the URL that new calls try first.
     preferred: int = field(default=0, init=False)
 
@@ -77,6 +89,8 @@ class Cluster:
             raise ValueError("give at least one URL")
         for name in ("timeout", "deadline", "silence"):
             check_seconds(name, getattr(self, name))
+        if self.loss_timeout is not None:
+            check_seconds("loss_timeout", self.loss_timeout)
 
     def leave(self, index: int) -> int:
         """The index of the URL after one that failed. Calls that fail together move the preference only once."""
@@ -87,19 +101,28 @@ class Cluster:
 
     def attempt(self, index: int, request: Request, headers: dict[str, str], limit: float) -> Plan[Answer | Failure]:
         """Asks one replica, and waits for `limit` seconds. The body of a stream is left unread."""
-        prepared = self.http.build_request(
+        http: httpx.Client | httpx.AsyncClient = yield Acquire()
+        prepared = http.build_request(
             request.method,
-            self.urls[index] + request.path,
+            (request.base or self.urls[index]) + request.path,
             params={name: value for name, value in request.query.items() if value is not None},
             content=request.body,
-            headers=(yield from self._headers(request.headers | headers)),
+            headers=(yield from self._headers(http, request.headers | headers)),
             timeout=httpx.Timeout(limit, connect=min(limit, self.timeout)),
         )
         if request.body is not None:
             prepared.headers["content-type"] = "application/json"
         end = time.monotonic() + max(limit, self.deadline)
+        # The doubt begins before sending, so that it also covers an unexpected exception.
+        was_in_doubt, request.in_doubt = request.in_doubt, request.is_write
+        outcome = yield from self._exchange(request, Open(http, prepared), end)
+        if isinstance(outcome, Failure) and not outcome.in_doubt:
+            request.in_doubt = was_in_doubt
+        return outcome
+
+    def _exchange(self, request: Request, send: Open, end: float) -> Plan[Answer | Failure]:
         try:
-            response: httpx.Response = yield Open(prepared)
+            response: httpx.Response = yield send
             if request.is_stream and response.is_success and EVENTS in response.headers.get("content-type", ""):
                 return Answer(response.headers, {})
             content = bytearray()
@@ -108,17 +131,22 @@ class Cluster:
                 # The timeouts of httpx start anew with each chunk.
                 if time.monotonic() > end:
                     return Failure("the answer did not end in time", in_doubt=True)
-        except httpx.RequestError as error:
-            return Failure(repr(error), in_doubt=not isinstance(error, _NOT_SENT))
-        return _judge(request, response, bytes(content))
+        except CONNECTION_ERRORS as error:
+            is_down = isinstance(error, httpx.ConnectError)
+            return Failure(repr(error), in_doubt=not isinstance(error, _NOT_SENT), is_down=is_down)
+        outcome = _judge(request, response, bytes(content))
+        if isinstance(outcome, Failure):
+            outcome.replica = response.headers.get("dayfly-replica")
+            outcome.is_complete = response.headers.get("dayfly-complete") != "false"
+        return outcome
 
-    def _headers(self, own: dict[str, str]) -> Plan[dict[str, str]]:
+    def _headers(self, http: httpx.Client | httpx.AsyncClient, own: dict[str, str]) -> Plan[dict[str, str]]:
         headers = {name.lower(): value for name, value in self.headers.items()} | own
         if self.token is not None:
             token = (yield Resolve(self.token())) if callable(self.token) else self.token
             if not isinstance(token, str):
                 raise TypeError("a token must be a str; an async callback needs AsyncClient")
-            is_taken = self.http.auth or "authorization" in headers or "authorization" in self.http.headers
+            is_taken = http.auth or "authorization" in headers or "authorization" in http.headers
             headers["dayfly-authorization" if is_taken else "authorization"] = f"Bearer {token.strip()}"
         for name, value in headers.items():
             # httpx would report these as faults of the connection, and quote the value, which may be a secret.
@@ -129,14 +157,15 @@ class Cluster:
 
 def _judge(request: Request, response: httpx.Response, content: bytes) -> Answer | Failure:
     status, headers = response.status_code, response.headers
-    body = {} if status == 204 else parse_object(content)
+    is_unmodified = status == 304 and "if-none-match" in request.headers
+    body = {} if status == 204 or is_unmodified else parse_object(content)
     code: str | None
     match body:
         case {"error": {"code": str(code), "message": str(message)}}:
             message = f"{status} {code}: {message}"
         case _:
             code, message = None, f"{status}, not an answer of Dayfly: {content[:200]!r}"
-    is_success = response.is_success and "dayfly-replica" in headers and not request.is_stream
+    is_success = (response.is_success or is_unmodified) and "dayfly-replica" in headers and not request.is_stream
     if body is not None and (is_success or code == "no_such_key"):
         if headers.get("dayfly-complete") == "false" and not request.is_write and request.path != "/v1/status":
             return Failure("the replica, or its view, is still being filled")

@@ -5,21 +5,29 @@ A plan has one open response at most. A driver closes it before the next request
 
 import asyncio
 import inspect
+import os
 import time
-from collections.abc import AsyncGenerator, Generator
-from contextlib import AsyncExitStack, ExitStack
+from collections.abc import AsyncGenerator, Callable, Generator
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Generic, TypeAlias, TypeVar
 
 import httpx
 
+from ._pools import Pools, abandon, default_factory
+
 T = TypeVar("T")
+
+
+class Acquire:
+    """Results in the httpx client for this process and event loop."""
 
 
 @dataclass
 class Open:
     """Sends a request. Results in the response with its body unread."""
 
+    http: Any
     request: httpx.Request
 
 
@@ -46,7 +54,7 @@ class Emit(Generic[T]):
     value: T
 
 
-Effect: TypeAlias = Open | Receive | Sleep | Resolve
+Effect: TypeAlias = Acquire | Open | Receive | Sleep | Resolve
 Plan: TypeAlias = Generator[Effect, Any, T]
 StreamPlan: TypeAlias = Generator[Effect | Emit[T], Any, None]
 
@@ -55,18 +63,63 @@ def _emit_result(plan: Plan[T]) -> StreamPlan[T]:
     yield Emit((yield from plan))
 
 
-def _resume(plan: StreamPlan[T], result: object) -> Effect | Emit[T] | None:
+def _resume(plan: StreamPlan[T], result: object, error: Exception | None) -> Effect | Emit[T] | None:
     try:
-        return plan.throw(result) if isinstance(result, httpx.RequestError) else plan.send(result)
+        return plan.send(result) if error is None else plan.throw(error)
     except StopIteration:
         return None
 
 
-@dataclass
+class _Opened:
+    """The open response of a plan. A child process that inherits it neither reads nor closes it."""
+
+    def __init__(self) -> None:
+        self._response: httpx.Response | None = None
+        self._chunks: Any = None
+        self._pid = 0
+
+    def set(self, response: httpx.Response, chunks: object) -> None:
+        self._response, self._chunks, self._pid = response, chunks, os.getpid()
+
+    def chunks(self) -> Any:
+        if self._pid != os.getpid():
+            raise httpx.ReadError("the response belongs to the parent process")
+        return self._chunks
+
+    def close(self) -> None:
+        # The outcome of the request is known by now, and an error here must not replace it.
+        if response := self._take():
+            with suppress(Exception):
+                response.close()
+
+    async def aclose(self) -> None:
+        if response := self._take():
+            with suppress(Exception):
+                await response.aclose()
+
+    def _take(self) -> httpx.Response | None:
+        response, self._response = self._response, None
+        if response and self._pid != os.getpid():
+            abandon((response, self._chunks))
+            return None
+        return response
+
+
 class Blocking:
     """The mode of a `Client` and its handles, as in `GCounter[Blocking]`."""
 
-    http: httpx.Client
+    def __init__(self, http: httpx.Client | Callable[[], httpx.Client] | None) -> None:
+        self._pools = Pools[httpx.Client](http or default_factory(httpx.Client))
+
+    @property
+    def http(self) -> httpx.Client:
+        """The httpx client of this process."""
+        return self._pools.get(None)[0]
+
+    def close(self) -> None:
+        self._pools.shut()
+        if http := self._pools.take(None):
+            http.close()
 
     def run(self, plan: Plan[T]) -> T:
         [result] = self.iterate(_emit_result(plan))
@@ -74,33 +127,45 @@ class Blocking:
 
     def iterate(self, plan: StreamPlan[T]) -> Generator[T, None, None]:
         result: object = None
-        with ExitStack() as opened:
-            while effect := _resume(plan, result):
-                result = None
+        error: Exception | None = None
+        opened = _Opened()
+        try:
+            while effect := _resume(plan, result, error):
+                result = error = None
+                if isinstance(effect, Emit):
+                    yield effect.value
+                    continue
                 try:
                     match effect:
-                        case Open(request):
+                        case Acquire():
+                            result = self.http
+                        case Open(http, request):
                             opened.close()
-                            result = response = self.http.send(request, stream=True)
-                            opened.callback(response.close)
-                            chunks = response.iter_bytes()
+                            result = response = http.send(request, stream=True)
+                            opened.set(response, response.iter_bytes())
                         case Receive():
-                            result = next(chunks, None)
+                            result = next(opened.chunks(), None)
                         case Sleep(seconds):
                             time.sleep(seconds)
                         case Resolve(value):
                             result = value
-                        case Emit():
-                            yield effect.value
-                except httpx.RequestError as error:
-                    result = error
+                except Exception as raised:
+                    # Only the plan knows whether a write was sent.
+                    error = raised
+        finally:
+            opened.close()
 
 
-@dataclass
 class Asyncio:
     """The mode of an `AsyncClient` and its handles, as in `GCounter[Asyncio]`."""
 
-    http: httpx.AsyncClient
+    def __init__(self, http: httpx.AsyncClient | Callable[[], httpx.AsyncClient] | None) -> None:
+        self._pools = Pools[httpx.AsyncClient](http or default_factory(httpx.AsyncClient))
+
+    async def aclose(self) -> None:
+        self._pools.shut()
+        if closer := self._pools.closer(asyncio.get_running_loop()):
+            await closer.aclose()
 
     async def run(self, plan: Plan[T]) -> T:
         [result] = [result async for result in self.iterate(_emit_result(plan))]
@@ -108,23 +173,50 @@ class Asyncio:
 
     async def iterate(self, plan: StreamPlan[T]) -> AsyncGenerator[T, None]:
         result: object = None
-        async with AsyncExitStack() as opened:
-            while effect := _resume(plan, result):
-                result = None
+        error: Exception | None = None
+        opened = _Opened()
+        try:
+            while effect := _resume(plan, result, error):
+                result = error = None
+                if isinstance(effect, Emit):
+                    yield effect.value
+                    continue
                 try:
                     match effect:
-                        case Open(request):
+                        case Acquire():
+                            result = await self._acquire()
+                        case Open(http, request):
                             await opened.aclose()
-                            result = response = await self.http.send(request, stream=True)
-                            opened.push_async_callback(response.aclose)
-                            chunks = response.aiter_bytes()
+                            result = response = await http.send(request, stream=True)
+                            opened.set(response, response.aiter_bytes())
                         case Receive():
-                            result = await anext(chunks, None)
+                            result = await anext(opened.chunks(), None)
                         case Sleep(seconds):
                             await asyncio.sleep(seconds)
                         case Resolve(value):
                             result = await value if inspect.isawaitable(value) else value
-                        case Emit():
-                            yield effect.value
-                except httpx.RequestError as error:
-                    result = error
+                except Exception as raised:
+                    error = raised
+        finally:
+            await opened.aclose()
+
+    async def _acquire(self) -> httpx.AsyncClient:
+        loop = asyncio.get_running_loop()
+        http, is_new = self._pools.get(loop)
+        if is_new:
+            closer = self._close_with_loop(loop)
+            self._pools.set_closer(loop, closer)
+            await anext(closer)
+        return http
+
+    async def _close_with_loop(self, loop: asyncio.AbstractEventLoop) -> AsyncGenerator[None, None]:
+        """Closes the connections of a loop at its end.
+
+        asyncio has no shutdown hook, but `asyncio.run` closes suspended generators while the loop
+        still works.
+        """
+        try:
+            yield
+        finally:
+            if http := self._pools.take(loop):
+                await http.aclose()

@@ -19,7 +19,14 @@ class Unavailable(DayflyError):
 
 
 class SessionAhead(Unavailable):
-    """The replicas lack writes of this session. If these are lost for good, call `client.session.reset()`."""
+    """The replicas lack writes of this session, which may still arrive. Nothing was applied."""
+
+
+class SessionLost(SessionAhead):
+    """Earlier writes of this session appear to be lost. Nothing was applied.
+
+    The session no longer waits for those writes, so the call can be repeated at once.
+    """
 
 
 class NotReached(DayflyError, TimeoutError):

@@ -9,19 +9,20 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-import httpx
-
-from ._cluster import EVENTS, Answer, Cluster, Failure, Request, parse_object
+from ._cluster import CONNECTION_ERRORS, EVENTS, Answer, Cluster, Failure, Request, parse_object
 from ._drivers import Emit, Plan, Receive, Sleep, StreamPlan, T
-from ._errors import DayflyError, NotReached, OutcomeUnknown, Refused, SessionAhead, Unavailable
+from ._errors import DayflyError, NotReached, OutcomeUnknown, Refused, SessionAhead, SessionLost, Unavailable
 from ._events import EventParser
+from ._loss import Finding, LossDetector
 from ._session import Session, decode
 from ._values import Reading, RequestOptions, to_json
 
 _KEY = "idempotency-key"
 # A long wait is cut into requests of this length, so that a frozen replica is noticed.
 _POLL_SECONDS = 10
-_RESET = "call client.session.reset() if the database was wiped or the session's writes are lost"
+# How long a replica may wait for the session's writes before the client checks for a loss.
+_SESSION_WAIT_SECONDS = 1
+_LOST = "earlier writes of this session appear to be lost, and the session no longer waits for them"
 
 
 @dataclass
@@ -30,6 +31,7 @@ class Requester:
 
     cluster: Cluster
     session: Session
+    losses: LossDetector
 
     def write(self, request: Request, options: RequestOptions) -> Plan[Answer]:
         if unknown := options.keys() - RequestOptions.__annotations__.keys():
@@ -45,40 +47,41 @@ class Requester:
         if key is not None:
             request.headers[_KEY] = key
         try:
-            answer = yield from self.send(request)
-        except Refused as refusal:
             # A caller with a key of its own may repeat the call, so that key must not be dropped.
-            if refusal.code != "needs_upgrade" or key is None or "idempotency_key" in options:
-                raise
-            del request.headers[_KEY]
-            answer = yield from self.send(request)
-        self.session.join(answer.headers.get("dayfly-context"))
+            answer = yield from self._send_write(request, may_drop_key="idempotency_key" not in options)
+            self.session._join(answer.headers.get("dayfly-context"), answer.headers.get("dayfly-replica"))
+        except Exception as error:
+            # This includes errors of the caller's token callback, event hooks and transport.
+            if request.in_doubt and not isinstance(error, OutcomeUnknown):
+                raise _unknown(request, repr(error)) from error
+            raise
         return answer
+
+    def _send_write(self, request: Request, may_drop_key: bool) -> Plan[Answer]:
+        try:
+            return (yield from self.send(request))
+        except Refused as refusal:
+            if refusal.code != "needs_upgrade" or _KEY not in request.headers or not may_drop_key:
+                raise
+        del request.headers[_KEY]
+        return (yield from self.send(request))
 
     def until(self, path: str, bound: object, seconds: float) -> Plan[Answer]:
         try:
             return (yield from self.send(Request("GET", path, {"until": to_json(bound)}), seconds))
         except Unavailable as error:
-            if error.code != "not_yet":
+            if error.code != "not_yet" or isinstance(error, SessionAhead):
                 raise
-        # The code is the same if the session is the cause. A read without the bound tells the two apart.
-        if self.session.export():
-            yield from self.send(Request("GET", path), 0)
         raise NotReached(f"the value did not reach {bound!r} within {seconds} s", 503, "not_yet")
 
     def watch(self, request: Request, convert: Callable[[dict[str, Any]], T]) -> StreamPlan[T]:
         request.headers["accept"] = EVENTS
         empty_streams = 0
         while True:
-            if self.session.export():
-                # A replica that lacks the session's writes opens a stream and stays silent, but a read fails.
-                # Refusals are left to the stream, since a token may have the right to watch alone.
-                with suppress(Refused):
-                    yield from self.send(Request("GET", request.path, request.query))
             yield from self.send(request)
             index, parser = self.cluster.preferred, EventParser()
             empty_streams += 1
-            with suppress(httpx.RequestError):
+            with suppress(*CONNECTION_ERRORS):
                 while (chunk := (yield Receive())) is not None:
                     for event_id, data in parser.feed(chunk):
                         if (body := parse_object(data)) is None:
@@ -90,26 +93,38 @@ class Requester:
             self.cluster.leave(index)
             yield _backoff(empty_streams)
 
-    def send(self, request: Request, patience: float | None = None) -> Plan[Answer]:
-        """Tries the URLs in turn until the deadline. With `patience`, long-polls for so many seconds instead."""
+    def send(self, request: Request, poll_seconds: float | None = None) -> Plan[Answer]:
+        """Tries the URLs in turn until the deadline. With `poll_seconds`, long-polls for that time."""
         cluster = self.cluster
-        end = time.monotonic() + (cluster.deadline if patience is None else patience)
-        after = self.session.export()
+        end = time.monotonic() + (cluster.deadline if poll_seconds is None else poll_seconds)
+        # A long poll may overrun its end by the timeout, and so may its last check.
+        check_end = end if poll_seconds is None else end + cluster.timeout
         failures: dict[str, Failure] = {}
-        index, in_doubt, applied_at = cluster.preferred, False, None
+        index, applied_at, finding = cluster.preferred, None, Finding.UNKNOWN
         for count in itertools.count(1):
-            wait, limit = self._limits(request, max(end - time.monotonic(), 0.001), patience is not None)
-            outcome = yield from cluster.attempt(index, request, _waiting(request, after, wait), limit)
+            # Another call may have removed lost writes from the session meanwhile.
+            after = self.session.export()
+            wait, limit = self._limits(request, max(end - time.monotonic(), 0.001), poll_seconds is not None)
+            if after and finding is not Finding.PRESENT:
+                wait = min(wait, _SESSION_WAIT_SECONDS)
+            outcome = yield from self._attempt(index, request, after, wait, limit)
             if isinstance(outcome, Answer):
                 cluster.preferred = index
+                self.losses.dismiss(after)
                 return outcome
             url = cluster.urls[index]
-            in_doubt |= request.is_write and outcome.in_doubt
-            if not outcome.is_transient or (in_doubt and _KEY not in request.headers):
+            if not outcome.is_transient or (request.in_doubt and _KEY not in request.headers):
                 if outcome.is_transient:
                     cluster.leave(index)
                 failures = {url: outcome}
                 break
+            if after and outcome.code == "not_yet":
+                found = yield from self.losses.check(self.session, after, index, check_end)
+                if found is Finding.LOST:
+                    raise _lost(request)
+                finding = finding if found is Finding.UNKNOWN else found
+            elif finding is Finding.PRESENT:
+                finding = Finding.UNKNOWN
             # An attempt that the deadline cut short says less than the one before it.
             if outcome.status or url not in failures or time.monotonic() < end:
                 failures[url] = outcome
@@ -122,10 +137,20 @@ class Requester:
             if not within_round:
                 yield Sleep(min(_backoff(rounds).seconds, max(end - time.monotonic(), 0)))
             # A single frozen replica can take most of the time of a stream or a long poll: the others get their turn.
-            owes_turns = (request.is_stream or patience is not None) and not rounds
+            owes_turns = (request.is_stream or poll_seconds is not None) and not rounds
             if time.monotonic() >= end and not owes_turns:
                 break
-        raise _error(request, failures, in_doubt, bool(after))
+        # `not_yet` is also the response to `until` and to `observed`.
+        is_ahead = finding is Finding.MISSING or (finding is Finding.UNKNOWN and poll_seconds is None)
+        raise _error(request, failures, bool(after), is_ahead)
+
+    def _attempt(self, index: int, request: Request, after: str, wait: int, limit: float) -> Plan[Answer | Failure]:
+        if request.is_stream and after:
+            # A replica that lacks the session's writes would open the stream and stay silent.
+            failure = yield from self.losses.probe(index, after, self.cluster.timeout)
+            if failure and failure.is_transient:
+                return failure
+        return (yield from self.cluster.attempt(index, request, _waiting(request, after, wait), limit))
 
     def _limits(self, request: Request, left: float, is_poll: bool) -> tuple[int, float]:
         """For how many seconds the replica may hold its answer back, and for how many the client waits."""
@@ -152,17 +177,28 @@ def _backoff(rounds: int) -> Sleep:
     return Sleep(random.uniform(0.5, 1) * 2 ** min(rounds, 5) / 32)
 
 
-def _error(request: Request, failures: dict[str, Failure], in_doubt: bool, has_session: bool) -> DayflyError:
+def _unknown(request: Request, cause: str, status: int | None = None, code: str | None = None) -> OutcomeUnknown:
+    error = OutcomeUnknown(f"the write may or may not have been applied ({cause})", status, code)
+    error.idempotency_key = request.headers.get(_KEY)
+    return error
+
+
+def _lost(request: Request) -> DayflyError:
+    if request.in_doubt:
+        return _unknown(request, _LOST, 503, "session_lost")
+    return SessionLost(f"{_LOST}; this call was not applied and can be repeated", 503, "session_lost")
+
+
+def _error(request: Request, failures: dict[str, Failure], has_session: bool, is_ahead: bool) -> DayflyError:
     chief = max(failures.values(), key=lambda failure: (failure.code == "not_yet", failure.status is not None))
-    told = "; ".join(f"{url}: {failure.message}" for url, failure in failures.items())
+    details = "; ".join(f"{url}: {failure.message}" for url, failure in failures.items())
     # Even a refusal says nothing about an earlier attempt that got no answer.
-    if in_doubt:
-        error = OutcomeUnknown(f"the write may or may not have been applied ({told})", chief.status, chief.code)
-        error.idempotency_key = request.headers.get(_KEY)
-        return error
+    if request.in_doubt:
+        return _unknown(request, details, chief.status, chief.code)
     if not chief.is_transient:
         hint = "; client.session.reset() drops a bad session" if has_session and chief.code == "bad_context" else ""
         return Refused(chief.message + hint, chief.status, chief.code)
-    if has_session and chief.code == "not_yet":
-        return SessionAhead(f"no replica has this session's writes: {_RESET} ({told})", chief.status, chief.code)
-    return Unavailable(f"no replica served the request in time ({told})", chief.status, chief.code)
+    if has_session and is_ahead and chief.code == "not_yet":
+        hint = "try again, or call client.session.reset() to stop waiting for them"
+        return SessionAhead(f"no replica has this session's writes yet: {hint} ({details})", chief.status, chief.code)
+    return Unavailable(f"no replica served the request in time ({details})", chief.status, chief.code)

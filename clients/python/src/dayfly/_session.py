@@ -1,11 +1,14 @@
 """Read-your-writes: the join of the `dayfly-context` tokens of a client's writes."""
 
 import re
-import threading
+from collections.abc import Iterable
+
+from ._lock import LOCK
 
 # Replicas refuse a token with more.
 WRITERS_MAX = 16
 _VERSION = b"\x01"
+EMPTY_TOKEN = _VERSION.hex()
 _ID_BYTES = 16
 # A number up to 250 is one byte. A greater first byte gives the width of the little-endian number after it.
 _WIDTHS = {251: 2, 252: 4, 253: 8}
@@ -15,35 +18,66 @@ class Session:
     """The writes that a replica must have before it answers. Threads, tasks and clients may share one."""
 
     def __init__(self, token: str | None = None) -> None:
-        self._lock = threading.Lock()
         # The least recently used writer comes first.
         self._writers: dict[bytes, int] = {}
+        # The replica that acknowledged a writer's last write; absent for imported tokens.
+        self._replicas: dict[bytes, str] = {}
         self._opaque: str | None = None
         self.join(token)
 
     def export(self) -> str:
         """A text for a cookie or a message; empty if nothing was written."""
-        with self._lock:
+        with LOCK:
             return self._opaque or (encode(self._writers) if self._writers else "")
 
     def join(self, token: str | None) -> None:
         """Adds the writes of an exported session. A token of an unknown form is carried along unchanged."""
+        self._join(token, None)
+
+    def reset(self) -> None:
+        """Forgets all writes, so that any replica may answer."""
+        with LOCK:
+            self._writers, self._replicas, self._opaque = {}, {}, None
+
+    def _join(self, token: str | None, replica: str | None) -> None:
         if not token:
             return
         if not re.fullmatch(r"[!-~]{1,4096}", token):
             raise ValueError("a session token is a text that Session.export() returned")
         writers = decode(token)
-        with self._lock:
+        with LOCK:
             self._opaque = token if writers is None else None
             for writer, number in (writers or {}).items():
-                self._writers[writer] = max(number, self._writers.pop(writer, 0))
+                before = self._writers.pop(writer, 0)
+                self._writers[writer] = max(number, before)
+                if number > before:
+                    self._replicas.pop(writer, None)
+                if number >= before and replica:
+                    self._replicas[writer] = replica
             for writer in list(self._writers)[:-WRITERS_MAX]:
                 del self._writers[writer]
+                self._replicas.pop(writer, None)
 
-    def reset(self) -> None:
-        """Forgets all writes, so that any replica may answer."""
-        with self._lock:
-            self._writers, self._opaque = {}, None
+    def _origins(self, token: str) -> dict[str, str | None]:
+        """Splits a token by writer, and maps each part to the replica that acknowledged it."""
+        writers = decode(token)
+        if writers is None:
+            return {token: None}
+        with LOCK:
+            return {encode({writer: number}): self._replicas.get(writer) for writer, number in writers.items()}
+
+    def _discard(self, parts: Iterable[str]) -> bool:
+        """Stops waiting for these parts of a token. Returns whether the session had any of them."""
+        with LOCK:
+            before = self.export()
+            for part in parts:
+                if part == self._opaque:
+                    self.reset()
+                for writer, number in (decode(part) or {}).items():
+                    if self._writers.get(writer) == number:
+                        del self._writers[writer]
+                        self._replicas.pop(writer, None)
+            return self.export() != before
 
 
 def encode(writers: dict[bytes, int]) -> str:
