@@ -375,7 +375,8 @@ async fn contents(replica: &Replica) -> Result<Contents> {
     }
 }
 
-async fn get(replica: &Replica, path: &str) -> Result<Value> {
+/// The JSON body of a read, which must succeed.
+pub async fn get(replica: &Replica, path: &str) -> Result<Value> {
     body(replica, request("GET", path, "")).await
 }
 

@@ -3,13 +3,15 @@
 use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::OnceLock;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use dayfly_engine::{Limits, Runtime};
 use serde::Deserialize;
 
-use crate::cluster::Side;
+use crate::cluster::{Cluster, Side, config, get};
+use crate::stories::play;
 
 /// Names their files, separated as in `PATH`; each stands in a folder named after its commit.
 const VARIABLE: &str = "DAYFLY_TEST_EARLIER";
@@ -20,6 +22,7 @@ pub struct Earlier {
     pub commit: String,
     file: PathBuf,
     runtime: OnceLock<Result<Runtime, String>>,
+    has_all_features: OnceLock<bool>,
 }
 
 /// What `tests/upgrade.toml` says of a commit.
@@ -29,6 +32,8 @@ pub struct Pin {
     commit: String,
     /// The first byte of its frames.
     pub wire: u8,
+    /// The expected result of [`Earlier::has_all_features`], which selects the tests.
+    pub all_features: bool,
     why: String,
 }
 
@@ -56,7 +61,7 @@ impl Earlier {
         let commit = file.parent().and_then(Path::file_name).and_then(|name| name.to_str());
         let commit = commit.with_context(|| format!("{} stands in no folder named after a commit", file.display()))?;
         ensure!(file.is_file(), "there is no {}: run `cargo xtask upgrade`", file.display());
-        Ok(Self { commit: commit.to_owned(), runtime: OnceLock::new(), file })
+        Ok(Self { commit: commit.to_owned(), runtime: OnceLock::new(), has_all_features: OnceLock::new(), file })
     }
 
     /// What tests are called after.
@@ -72,6 +77,30 @@ impl Earlier {
             ensure!(!pin.why.trim().is_empty(), "upgrade.toml does not say why {} is pinned", pin.commit);
         }
         Ok(pins.earlier.into_iter().find(|pin| pin.commit == self.commit))
+    }
+
+    /// Whether it has TTLs, idempotency keys, folding, views and triggers. Triggers came last, so the
+    /// first call, which must be made outside of Tokio, starts a replica and lists them.
+    pub fn has_all_features(&self) -> Result<bool> {
+        if let Some(known) = self.has_all_features.get() {
+            return Ok(*known);
+        }
+        let has_triggers = play(async {
+            let mut cluster = Cluster::new(self, config());
+            let replica = cluster.start(Side::Earlier).await?;
+            let has_triggers = get(&replica, "/v1/triggers").await.is_ok();
+            cluster.leave(&replica).await.map(|()| has_triggers)
+        })?;
+        Ok(*self.has_all_features.get_or_init(|| has_triggers))
+    }
+
+    /// Whether git reports no change to the component's sources since this commit.
+    pub fn has_current_sources(&self) -> Result<bool> {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("the tests are not in a workspace")?;
+        let mut git = Command::new("git");
+        git.current_dir(root).arg("-c").arg(format!("safe.directory={}", root.display()));
+        git.args(["diff", "--quiet", &self.commit, "--", "component/src", "component/*/src/*", "wit/*.wit"]);
+        Ok(git.status().context("cannot run git")?.success())
     }
 
     /// The compiled component of a side.

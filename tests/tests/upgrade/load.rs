@@ -53,6 +53,7 @@ struct Client {
     number: u64,
     rounds: u64,
     token: Option<String>,
+    has_ttls_and_retries: bool,
 }
 
 impl Written {
@@ -64,7 +65,19 @@ impl Written {
     /// Nothing yet, of other clients than these.
     pub fn of_others(&self) -> Self {
         let first = self.clients.iter().map(|client| client.number + 1).max().unwrap_or(0);
-        Self { clients: (first..first + CLIENTS).map(|number| Client { number, ..Client::default() }).collect() }
+        let others = (first..first + CLIENTS).map(|number| Client { number, ..Client::default() });
+        Self { clients: others.collect() }.with_ttls_and_retries(self.has_ttls_and_retries())
+    }
+
+    /// If `enabled`, each batch also extends TTLs, has an idempotency key, and is retried at the
+    /// next replica. Call this before the first write.
+    pub fn with_ttls_and_retries(mut self, enabled: bool) -> Self {
+        self.clients.iter_mut().for_each(|client| client.has_ttls_and_retries = enabled);
+        self
+    }
+
+    fn has_ttls_and_retries(&self) -> bool {
+        self.clients.iter().any(|client| client.has_ttls_and_retries)
     }
 
     /// What these clients and others have written.
@@ -134,6 +147,9 @@ impl Written {
         ] {
             expected.insert((data_type.to_owned(), "all".to_owned()), value);
         }
+        if self.has_ttls_and_retries() {
+            expected.insert(("gcounter".to_owned(), "sliding".to_owned()), json!(self.rounds()));
+        }
         expected
     }
 }
@@ -167,18 +183,22 @@ fn sum_to(number: u64) -> u64 {
 impl Client {
     async fn write(mut self, targets: Targets, goes_on: impl Fn(u64) -> bool) -> Result<Self> {
         while goes_on(self.rounds) {
-            self.write_once(&targets).await?;
+            let round = self.rounds + 1;
+            let turn = self.send(&targets, round, self.number + round).await?;
+            if self.has_ttls_and_retries {
+                self.send(&targets, round, turn + 1).await?;
+            }
+            self.rounds = round;
             tokio::time::sleep(PAUSE).await;
         }
         Ok(self)
     }
 
-    /// Writes the next batch, to another replica each time.
-    async fn write_once(&mut self, targets: &Targets) -> Result<()> {
-        let round = self.rounds + 1;
+    /// Sends a round's batch to the replicas in turn until one accepts it, and returns that turn.
+    async fn send(&mut self, targets: &Targets, round: u64, mut turn: u64) -> Result<u64> {
         let request = self.request(round);
         let until = Instant::now() + PATIENCE;
-        for turn in self.number + round.. {
+        loop {
             let targets = targets.0.read().await;
             ensure!(!targets.is_empty(), "there is nobody to write to");
             let replica = &targets[turn as usize % targets.len()];
@@ -188,8 +208,7 @@ impl Client {
                 200 => {
                     let token = header(&response, "dayfly-context").context("a write that has no token")?;
                     self.token = Some(token.to_owned());
-                    self.rounds = round;
-                    return Ok(());
+                    return Ok(turn);
                 }
                 // It has not heard yet of what this client wrote elsewhere.
                 503 if text.contains("\"not_yet\"") => {
@@ -199,16 +218,32 @@ impl Client {
             }
             drop(targets);
             tokio::time::sleep(PAUSE).await;
+            turn += 1;
         }
-        Ok(())
     }
 
     fn request(&self, round: u64) -> Request {
-        let mut request = post("/v1/batch", &self.batch(round).to_string());
+        let mut batch = self.batch(round);
+        let mut headers = Vec::new();
+        if self.has_ttls_and_retries {
+            batch.as_array_mut().expect("a batch is an array").extend(self.ttl_extensions());
+            headers.push(("idempotency-key".to_owned(), self.element(round)));
+        }
+        let mut request = Request { headers, ..post("/v1/batch", &batch.to_string()) };
         for name in ["dayfly-context", "dayfly-after"] {
             request.headers.extend(self.token.iter().map(|token| (name.to_owned(), token.clone())));
         }
         request
+    }
+
+    /// Extends the TTL of a shared counter, a set element and a map field. None expires in a test.
+    fn ttl_extensions(&self) -> [Value; 3] {
+        let (own, ttl) = (format!("sliding/{}", self.number), 3_600);
+        [
+            json!({ "type": "gcounter", "key": "sliding", "increment": 1, "expires_in": ttl }),
+            json!({ "type": "orset", "key": own, "add": ["online"], "expires_in": ttl }),
+            json!({ "type": "map", "key": own, "update": { "hits": { "type": "gcounter", "increment": 1 } }, "expires_in": ttl }),
+        ]
     }
 
     fn element(&self, round: u64) -> String {
@@ -303,6 +338,10 @@ impl Client {
         put("ewflag", &own, json!(rounds % 2 == 1));
         put("dwflag", &own, json!(rounds % 2 == 1));
         put("map", &own, fields);
+        if self.has_ttls_and_retries {
+            put("orset", &format!("sliding/{own}"), json!(["online"]));
+            put("map", &format!("sliding/{own}"), json!({ "hits": { "gcounter": rounds } }));
+        }
         expected
     }
 }

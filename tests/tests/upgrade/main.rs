@@ -4,24 +4,27 @@
 
 mod cluster;
 mod earlier;
+mod features;
 mod load;
 mod stories;
 
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::thread;
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use libtest_mimic::{Arguments, Failed, Trial};
 
 use crate::cluster::Side;
 use crate::earlier::Earlier;
+use crate::features::Plan;
 
 fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
     // Replicas wait more than they work.
     arguments.test_threads.get_or_insert(4);
-    let trials = match Earlier::told() {
-        Ok(told) => told.into_iter().map(Arc::new).flat_map(|earlier| trials(&earlier)).collect(),
+    let trials = match all_trials() {
+        Ok(trials) => trials,
         // Not silence: a suite without these tests must not pass.
         Err(error) => {
             let text = format!("{error:#}");
@@ -31,18 +34,45 @@ fn main() -> ExitCode {
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
+/// Which tests apply depends on each component's features, so all are compiled first, in parallel.
+fn all_trials() -> Result<Vec<Trial>> {
+    let components: Vec<Arc<Earlier>> = Earlier::told()?.into_iter().map(Arc::new).collect();
+    thread::scope(|scope| {
+        scope.spawn(dayfly_tests::component::runtime);
+        let threads: Vec<_> = components.iter().map(|earlier| scope.spawn(move || trials(earlier))).collect();
+        let lists = threads.into_iter().map(|thread| thread.join().map_err(|_| anyhow!("a thread panicked"))?);
+        Ok(lists.collect::<Result<Vec<_>>>()?.into_iter().flatten().collect())
+    })
+}
+
 /// All stories with one earlier component.
-fn trials(earlier: &Arc<Earlier>) -> Vec<Trial> {
+fn trials(earlier: &Arc<Earlier>) -> Result<Vec<Trial>> {
     use Side::{Earlier as Before, Present as Now};
     let trial = |name: &str, story: fn(&Earlier) -> Result<()>| {
         let name = format!("{}::{name}", earlier.short_name());
         let earlier = Arc::clone(earlier);
         Trial::test(name, move || story(&earlier).map_err(|error| Failed::from(format!("{error:#}"))))
     };
-    vec![
+    let mut trials = if earlier.has_all_features()? {
+        vec![
+            trial("both_fold_a_counter_with_a_ttl", features::folding),
+            trial("ttls_are_extended_after_the_upgrade", |earlier| {
+                features::ttls_and_retries(earlier, Plan::UpgradeBeforeDeadline)
+            }),
+            trial("ttls_expire_during_the_upgrade", |earlier| {
+                features::ttls_and_retries(earlier, Plan::UpgradeAfterDeadline)
+            }),
+            trial("ttls_are_extended_after_a_rollback", |earlier| features::ttls_and_retries(earlier, Plan::RollBack)),
+            trial("a_write_sent_to_both_versions_counts_once", features::concurrent_retries),
+        ]
+    } else {
+        vec![
+            trial("what_earlier_would_drop_is_refused", stories::formats),
+            trial("folding_waits_until_earlier_is_gone", stories::folding),
+        ]
+    };
+    trials.extend([
         trial("is_the_component_that_its_pin_says", stories::is_pinned),
-        trial("what_earlier_would_drop_is_refused", stories::formats),
-        trial("folding_waits_until_earlier_is_gone", stories::folding),
         trial("present_is_filled_by_earlier", |earlier| stories::newcomers(earlier, Before)),
         trial("earlier_is_filled_by_present", |earlier| stories::newcomers(earlier, Now)),
         trial("losses_are_repaired_both_ways", stories::losses),
@@ -56,5 +86,6 @@ fn trials(earlier: &Arc<Earlier>) -> Vec<Trial> {
         trial("upgrade_one_by_one_combined", |earlier| stories::rolling(earlier, Before, stories::COMBINED)),
         trial("roll_back_one_by_one", |earlier| stories::rolling(earlier, Now, stories::DIRECT)),
         trial("roll_back_one_by_one_combined", |earlier| stories::rolling(earlier, Now, stories::COMBINED)),
-    ]
+    ]);
+    Ok(trials)
 }

@@ -28,7 +28,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// How long clients write between two steps of an upgrade.
 const STEP: Duration = Duration::from_millis(200);
 
-fn play(story: impl Future<Output = Result<()>>) -> Result<()> {
+/// Runs a story on the shared Tokio runtime.
+pub fn play<T>(story: impl Future<Output = Result<T>>) -> Result<T> {
     static TOKIO: OnceLock<Result<Tokio, String>> = OnceLock::new();
     let made = TOKIO.get_or_init(|| {
         tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(|error| error.to_string())
@@ -56,7 +57,10 @@ pub fn is_pinned(earlier: &Earlier) -> Result<()> {
     let (before, now) = (before?, now?);
     // Another commit may differ in nothing that is compiled.
     let Some(pin) = earlier.pin()? else { return Ok(()) };
-    ensure!(before.component_hash() != now.component_hash(), "the pinned component is the present one");
+    // They are equal only from a release until the first change to the component.
+    let is_distinct = before.component_hash() != now.component_hash();
+    ensure!(is_distinct || earlier.has_current_sources()?, "the pinned component is the present one");
+    ensure!(earlier.has_all_features()? == pin.all_features, "the component's features differ from its pin");
     play(async {
         let mut cluster = Cluster::new(earlier, config());
         let replica = cluster.start(Side::Earlier).await?;
@@ -166,7 +170,7 @@ pub fn newcomers(earlier: &Earlier, founder: Side) -> Result<()> {
 pub fn losses(earlier: &Earlier) -> Result<()> {
     play(async {
         let mut cluster = Cluster::new(earlier, config());
-        let mut written = Written::new();
+        let mut written = Written::new().with_ttls_and_retries(earlier.has_all_features()?);
         let (before, now) = (cluster.start(Side::Earlier).await?, cluster.start(Side::Present).await?);
         write(&cluster, &mut written, &[&before, &now], FEW).await?;
         for rounds in [1, MANY] {
@@ -209,7 +213,7 @@ fn asked(cluster: &Cluster<'_>, replica: &Replica) -> usize {
 pub fn freezes(earlier: &Earlier) -> Result<()> {
     play(async {
         let mut cluster = Cluster::new(earlier, config());
-        let mut written = Written::new();
+        let mut written = Written::new().with_ttls_and_retries(earlier.has_all_features()?);
         let (before, now) = (cluster.start(Side::Earlier).await?, cluster.start(Side::Present).await?);
         write(&cluster, &mut written, &[&before, &now], FEW).await?;
         for (frozen, awake) in [(&before, &now), (&now, &before)] {
@@ -242,7 +246,7 @@ pub fn combiners(earlier: &Earlier) -> Result<()> {
             targets.add(&replica).await;
             waiting.push_back((side, replica));
         }
-        let mut written = Written::new();
+        let mut written = Written::new().with_ttls_and_retries(earlier.has_all_features()?);
         for turn in 0..4 {
             let (side, combiner) = waiting.pop_front().context("somebody is left")?;
             written.write(&targets, FEW).await?;
@@ -326,7 +330,9 @@ pub fn rolling(earlier: &Earlier, from: Side, combine_above: u32) -> Result<()> 
             targets.add(&replica).await;
             old.push(replica);
         }
-        let load = Written::new().begin(&targets);
+        // A cluster of only new replicas may use formats that the earlier version cannot read.
+        let has_features = from == Side::Earlier && earlier.has_all_features()?;
+        let load = Written::new().with_ttls_and_retries(has_features).begin(&targets);
         tokio::time::sleep(STEP).await;
         for (number, leaving) in old.iter().enumerate() {
             let new = cluster.start(from.other()).await?;
@@ -342,9 +348,12 @@ pub fn rolling(earlier: &Earlier, from: Side, combine_above: u32) -> Result<()> 
             }
             tokio::time::sleep(STEP).await;
             targets.remove(leaving).await;
-            match number % 2 {
-                0 => cluster.leave(leaving).await?,
-                _ => cluster.kill(leaving).await?,
+            // A killed replica remains a member and keeps new formats disabled. In one variant all
+            // leave, so that the formats change under load.
+            if number % 2 == 0 || (has_features && combine_above == DIRECT) {
+                cluster.leave(leaving).await?;
+            } else {
+                cluster.kill(leaving).await?;
             }
             tokio::time::sleep(STEP).await;
         }
