@@ -64,9 +64,10 @@ impl Family {
     }
 }
 
-/// The prefix of all keys and triggers of a generation's cases.
+/// The prefix of all keys and triggers of a generation's cases. It differs from that of the main
+/// load, whose views must not include these keys.
 pub fn prefix(generation: u64) -> String {
-    format!("g{generation}.case.")
+    format!("case.g{generation}.")
 }
 
 fn view_path(generation: u64) -> String {
