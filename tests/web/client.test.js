@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { makeToken, nodes, TOKEN_KEYS } from "../../clients/js/test/servers.js";
+import { makeToken, nodes, TOKEN_KEYS, up } from "../../clients/js/test/servers.js";
 import { browse, ROOT, serveFolder } from "./browser.js";
 
 for (const [place, signal] of [
@@ -33,3 +33,20 @@ for (const [place, signal] of [
     assert.equal(await scope.evaluate(after), 2n ** 60n + 5n);
   });
 }
+
+test("the client in a page of another origin reports lost writes once", async (t) => {
+  const server = await up(t);
+  const site = await serveFolder(t, `${ROOT}/clients/js/src`);
+  const page = await (await browse(t))(site);
+  const write = async ([site, url]) => {
+    const { Dayfly } = await import(`${site}/index.js`);
+    // The loss timeout is longer than the deadline, so only evidence can lead to a report.
+    self.counter = new Dayfly(url, { deadlineMs: 90_000, lossTimeoutMs: 900_000 }).gcounter("n");
+    await self.counter.increment();
+  };
+  await page.evaluate(write, [site, server.url]);
+  await server.kill();
+  await up(t, "--listen", new URL(server.url).host);
+  const read = () => self.counter.get().catch(({ code }) => code);
+  assert.deepEqual([await page.evaluate(read), await page.evaluate(read)], ["session_lost", 0]);
+});
