@@ -5,7 +5,7 @@
 //! exactly which writes a replica has, so it tracks those that the replica must have and those that
 //! it may have (`knowledge`). From these it derives whether each write must, may or must not show
 //! in a read (`item`, `expiry`), and compares that with the value (`reading`). Every write has a
-//! value of its own, so a read reveals which writes it contains.
+//! distinct value, so a read reveals which writes it contains.
 //!
 //! Acknowledged writes always survive here: a replica is stopped only if another has its state.
 

@@ -6,8 +6,8 @@
 //! know of it, and is asked after each call whether the replica agrees; `types.rs` says in plain words what an operation
 //! does and what a key reads as; `finish.rs` ends the faults and judges what is left.
 //!
-//! [`features`] runs a second workload on the same cluster, with all features at once, and checks it
-//! against a model that sees only requests and responses.
+//! [`features`] runs a second workload on the same cluster, with all features at once, and checks
+//! it against a model that sees only requests and responses.
 //!
 //! # What is checked
 //!

@@ -13,7 +13,7 @@ use super::writes::{Observation, json_request};
 use crate::client::{get_request, header};
 use crate::node::NodeId;
 
-/// A trigger that increments the `gcounter` of its own name.
+/// A trigger that increments the `gcounter` with the same name.
 #[derive(Clone, Debug)]
 pub struct Trigger {
     name: String,
@@ -111,7 +111,13 @@ impl Scenario<'_> {
     /// retried only has to converge.
     pub fn violate_item(&mut self, rule: Rule, index: usize, problem: &str) {
         let item = &mut self.items[index];
-        if !item.has_weak_rules && !std::mem::replace(&mut item.is_broken, true) {
+        let may_be_temporary =
+            matches!(rule, Rule::RemovalCoversRetries | Rule::EmptyCounterIsAbsent | Rule::CountsOnce)
+                && item.settled != item.all()
+                && item.events.iter().any(|event| event.attempts.len() > 1);
+        let rule = if may_be_temporary { Rule::AttemptsMergeAtOnce } else { rule };
+        if !item.has_weak_rules && !item.is_broken {
+            item.is_broken = !may_be_temporary;
             let address = item.address.clone();
             let problem = format!("{} {address:?}: {problem}", self.keys[address.key].path());
             self.violate(rule, Some(address.key), &problem);

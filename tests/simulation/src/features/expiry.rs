@@ -2,7 +2,7 @@
 
 use dayfly_core::cell::DataType;
 
-use super::item::Judge;
+use super::item::{Judge, NEVER};
 use super::key::is_counter;
 use super::knowledge::EventSet;
 
@@ -63,24 +63,19 @@ impl Judge<'_> {
                     self.known.must.has(other)
                         && self.overlaps(other, ttl)
                         && self.rescues(other, ttl, write)
-                        && !self.may_prevail(ttl, other)
+                        && (self.item.deadline(ttl) <= self.item.deadline(other) || !self.may_be_ignored(other))
                         && (!self.may_be_removed(other) || (is_under_other && self.event(other).seen.must.has(ttl)))
                 })
         })
     }
 
-    /// Whether a replica may have gone on writing under `ttl` after the deadline of `other`, which
-    /// is then ignored (rule 4).
-    fn may_prevail(&self, ttl: usize, other: usize) -> bool {
-        self.is_before_deadline(ttl, other)
-            && self.item.deadline(other) < self.item.deadline(ttl)
-            && (self.item.writes & self.known.may).any(|write| {
-                let seen = self.event(write).seen;
-                !self.is_before_deadline(write, other)
-                    && self.is_before_deadline(write, ttl)
-                    && seen.may.has(ttl)
-                    && !seen.must.has(other)
-            })
+    /// Whether a replica may have gone on writing under another TTL after this deadline (rule 4).
+    fn may_be_ignored(&self, ttl: usize) -> bool {
+        (self.item.writes & self.known.may).any(|write| {
+            let seen = self.event(write).seen;
+            let is_in_force = |other| self.is_before_deadline(other, ttl) && self.is_before_deadline(write, other);
+            !self.is_before_deadline(write, ttl) && !seen.must.has(ttl) && (self.item.ttls & seen.may).any(is_in_force)
+        })
     }
 
     /// Whether a replica certainly went on writing under another TTL after this deadline (rule 4).
@@ -132,12 +127,14 @@ impl Judge<'_> {
         ttl == write
             || setter.seen.must.has(write)
             || event.seen.must.has(ttl)
-            || shared_ttls.any(|shared| !self.may_be_removed(shared))
-            || (setter.met.has(write) && self.is_settled(ttl) && self.is_settled(write))
+            || shared_ttls.any(|shared| self.item.deadline(shared) != NEVER && !self.may_be_removed(shared))
+            || (self.has_met(ttl, write) && self.with_rivals(ttl).all(|rival| self.has_met(rival, write)))
     }
 
-    fn is_settled(&self, event: usize) -> bool {
-        (self.item.settled & self.known.must).has(event)
+    /// Whether some replica had both before the deadline, and all have converged since.
+    fn has_met(&self, ttl: usize, write: usize) -> bool {
+        let settled = self.item.settled & self.known.must;
+        self.event(ttl).met.has(write) && settled.has(ttl) && settled.has(write)
     }
 
     /// Whether the same writer incremented again without knowing of a TTL (rule 6).
@@ -152,21 +149,29 @@ impl Judge<'_> {
             })
     }
 
+    /// Whether `other` may have been set on a value from before the deadline of `ttl`, by a replica
+    /// that did not know of that deadline. It then goes on writing under another TTL (rule 4).
+    fn may_continue_past(&self, other: usize, ttl: usize) -> bool {
+        let event = self.event(other);
+        self.is_before_deadline(ttl, other)
+            && !event.seen.must.has(ttl)
+            && (event.unexpired.may & self.item.writes).any(|write| self.is_before_deadline(write, ttl))
+    }
+
     /// The TTL and all others that may apply in its place.
     fn with_rivals(&self, ttl: usize) -> EventSet {
-        let mut rivals = self.attempts(ttl);
-        loop {
-            let more = (self.ttls() - rivals).filter(|other| {
-                rivals.any(|rival| {
-                    let may_replace = self.overlaps(other, rival) && !self.outranks(rival, other);
-                    may_replace || self.may_prevail(other, rival) || self.attempts(rival).has(other)
-                })
+        let (mut rivals, mut visited) = (EventSet::of(ttl), EventSet::default());
+        while let Some(rival) = (rivals - visited).iter().next() {
+            visited |= EventSet::of(rival);
+            let may_be_ignored = self.may_be_ignored(rival);
+            rivals |= self.attempts(rival);
+            rivals |= (self.ttls() - rivals).filter(|other| {
+                let lasts_longer = self.item.deadline(other) > self.item.deadline(rival);
+                (self.overlaps(other, rival) || self.may_continue_past(other, rival))
+                    && ((may_be_ignored && lasts_longer) || !self.outranks(rival, other))
             });
-            if more.is_empty() {
-                return rivals;
-            }
-            rivals |= more;
         }
+        rivals
     }
 
     /// Whether the write has expired if `ttl` applies.

@@ -242,10 +242,14 @@ impl<'i> Judge<'i> {
         (self.item.removals & self.known.may).any(|removal| self.event(removal).seen.may.has(write))
     }
 
-    fn must_be_removed(&self, write: usize) -> bool {
+    /// Whether each write replaces those that its replica has.
+    pub fn overwrites(&self) -> bool {
         use DataType::{DwFlag, EwFlag, LwwRegister, MvRegister, RwSet};
-        let overwrites = matches!(self.item.address.leaf, LwwRegister | MvRegister | EwFlag | DwFlag | RwSet);
-        let candidates = if overwrites { self.item.all() } else { self.item.removals };
+        matches!(self.item.address.leaf, LwwRegister | MvRegister | EwFlag | DwFlag | RwSet)
+    }
+
+    fn must_be_removed(&self, write: usize) -> bool {
+        let candidates = if self.overwrites() { self.item.all() } else { self.item.removals };
         ((candidates & self.known.must) - self.attempts(write)).any(|removal| {
             self.event(removal).unexpired.must.has(write)
                 && self.is_first_attempt(removal)
@@ -274,7 +278,7 @@ impl<'i> Judge<'i> {
     }
 
     /// Whether a counter's deletion races with an increment and has not been corrected everywhere.
-    /// The deleted total may then be back, or be subtracted twice.
+    /// The deleted total may be back until then.
     pub fn has_open_deletion_race(&self) -> bool {
         is_counter(self.item.address.leaf)
             && (self.item.removals & self.known.may).any(|removal| {

@@ -65,12 +65,15 @@ impl Judge<'_> {
         lost.map_or(Ok(()), |write| Err((self.rule_for_loss(), Some(write))))
     }
 
-    /// Whether a retry may have overwritten a write that had overwritten its first attempt.
+    /// Whether a retry may have erased a write that was made after its first attempt. If that first
+    /// attempt was overwritten too, neither value is left (Retries 3).
     fn may_overwrite_each_other(&self, group: EventSet) -> bool {
         group.any(|retry| {
-            let first = self.attempts(retry) - EventSet::of(retry);
-            let overwritten = self.event(retry).unexpired.may - first;
-            overwritten.any(|write| !(self.event(write).seen.may & first).is_empty())
+            let attempts = self.attempts(retry);
+            let overwritten = self.event(retry).unexpired.may - attempts;
+            (attempts - EventSet::of(retry)).any(|first| {
+                overwritten.any(|write| self.event(write).seen.may.has(first) || (self.overwrites() && first < write))
+            })
         })
     }
 
@@ -121,6 +124,9 @@ impl Judge<'_> {
             if sum < *range.start() || sum > *range.end().max(&0) {
                 return Err((self.likely_rule(fates), None));
             }
+        }
+        if value == 0 && fates.possible.is_empty() {
+            return Err((Rule::EmptyCounterIsAbsent, None));
         }
         if value.is_null() { Ok(()) } else { self.check_possible(fates, self.item.writes) }
     }

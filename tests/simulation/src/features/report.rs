@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+const HISTORIES_PER_RULE: usize = 3;
+
 /// A guarantee that the model checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
@@ -20,8 +22,13 @@ pub enum Rule {
     RemovalHolds,
     /// A removed or overwritten write stays gone if it was retried (Retries 3).
     RemovalCoversRetries,
+    /// A counter of which nothing is left is absent, and does not read as 0.
+    EmptyCounterIsAbsent,
     /// An increment counts once (Retries 1).
     CountsOnce,
+    /// One of the last three is broken at a replica that has both attempts, but the cluster has not
+    /// converged since, so the fault may be temporary (Retries 3).
+    AttemptsMergeAtOnce,
     /// A retry succeeds at a replica that has the first attempt (Retries 2).
     RetrySucceeds,
     /// A bootstrapping or disconnected replica does not reject a retry (Retries 2).
@@ -161,11 +168,13 @@ impl Report {
     }
 }
 
-/// Prints the shortest history for each broken rule, and then the counts.
+/// Prints the shortest histories for each broken rule, and then the counts.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (rule, seeds) in &self.violations {
-            if let Some((seed, description)) = seeds.iter().min_by_key(|(_, description)| description.len()) {
+            let mut seeds: Vec<(&u64, &String)> = seeds.iter().collect();
+            seeds.sort_by_key(|(_, description)| description.len());
+            for (seed, description) in seeds.into_iter().take(HISTORIES_PER_RULE) {
                 writeln!(f, "seed {seed} breaks {rule:?}: {description}\n")?;
             }
         }

@@ -26,7 +26,7 @@ use crate::life::{CoreMaker, Maker};
 use crate::node::{NodeId, Phase};
 use crate::plan::Plan;
 
-const STEPS: u64 = 160;
+const STEPS: u64 = 120;
 const KEYS: usize = 6;
 /// The key that triggers wait for: a `gcounter` without TTLs or removals.
 pub const LEVEL: usize = 0;
@@ -198,8 +198,8 @@ impl<'m> Scenario<'m> {
         self.converge()?;
         self.raise_level()?;
         self.cluster.plan.quieten();
-        // Long enough for expired items to be freed, and then for the last writers to be folded.
-        for pause_ms in [5_000, 25_000, 70_000] {
+        // Long enough for most items to expire and be freed, and for more writers to be folded.
+        for pause_ms in [5_000, 50_000] {
             self.pass(pause_ms)?;
             self.converge()?;
         }

@@ -55,6 +55,8 @@ pub struct ClientRequest {
     operations: Vec<Operation>,
     observation: Option<Observation>,
     is_retryable: bool,
+    /// Whether other requests have used its idempotency key.
+    is_key_reused: bool,
 }
 
 /// A request at one replica.
@@ -214,7 +216,7 @@ impl Scenario<'_> {
         if is_retryable {
             http.headers.push(("idempotency-key".into(), format!("request-{}", self.requests.len())));
         }
-        self.requests.push(ClientRequest { http, operations, observation, is_retryable });
+        self.requests.push(ClientRequest { http, operations, observation, is_retryable, is_key_reused: false });
         self.requests.len() - 1
     }
 
@@ -460,10 +462,13 @@ impl Scenario<'_> {
     pub fn reuse_idempotency_key(&mut self, node: NodeId) -> Result<()> {
         let is_applied = |request: &usize| {
             let (item, attempts) = self.attempts_of(*request);
-            self.requests[*request].is_retryable && !(attempts & self.members[node.0].known[item].must).is_empty()
+            self.requests[*request].is_retryable
+                && !self.requests[*request].is_key_reused
+                && !(attempts & self.members[node.0].known[item].must).is_empty()
         };
         let Some(request) = (0..self.requests.len()).rfind(is_applied) else { return Ok(()) };
-        let name = format!("reuse-{}", self.rng.number());
+        self.requests[request].is_key_reused = true;
+        let name = format!("reuse-{request}");
         let mut http = json_request("POST", &format!("/v1/data/gcounter/{name}"), &json!({ "increment": 1 }));
         http.headers.push(("idempotency-key".into(), format!("request-{request}")));
         let (_, body) = self.send(node, &http)?;
