@@ -48,9 +48,11 @@ impl SteppedRunner<ComponentMaker> {
 }
 
 /// The world of one instance.
-struct SteppedWorld {
-    clock: VirtualClock,
-    chance: Chance,
+pub struct SteppedWorld {
+    /// Its clock.
+    pub clock: VirtualClock,
+    /// Its random numbers.
+    pub chance: Chance,
 }
 
 impl World for SteppedWorld {
@@ -255,7 +257,8 @@ pub fn from_request(request: &Request) -> contract::Request {
     }
 }
 
-fn from_receipt(receipt: &Receipt) -> contract::Receipt {
+/// Converts a receipt to the type of the engine.
+pub fn from_receipt(receipt: &Receipt) -> contract::Receipt {
     let verdict = match receipt.verdict {
         Verdict::Confirmed => contract::Verdict::Confirmed,
         Verdict::Unroutable => contract::Verdict::Unroutable,
@@ -264,7 +267,8 @@ fn from_receipt(receipt: &Receipt) -> contract::Receipt {
     contract::Receipt { id: receipt.id.0, verdict }
 }
 
-fn to_effects(effects: contract::Effects) -> Effects {
+/// Converts effects to the type of the core.
+pub fn to_effects(effects: contract::Effects) -> Effects {
     let route = |route| match route {
         contract::Route::Everyone => Route::Everyone,
         contract::Route::One(name) => Route::One(name),

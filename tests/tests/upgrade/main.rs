@@ -6,6 +6,7 @@ mod cluster;
 mod earlier;
 mod features;
 mod load;
+mod simulated;
 mod stories;
 
 use std::process::ExitCode;
@@ -55,6 +56,7 @@ fn trials(earlier: &Arc<Earlier>) -> Result<Vec<Trial>> {
     };
     let mut trials = if earlier.has_all_features()? {
         vec![
+            trial("combined_features_match_the_reference_model", simulated::all_features),
             trial("both_fold_a_counter_with_a_ttl", features::folding),
             trial("ttls_are_extended_after_the_upgrade", |earlier| {
                 features::ttls_and_retries(earlier, Plan::UpgradeBeforeDeadline)

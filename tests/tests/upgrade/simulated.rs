@@ -1,0 +1,198 @@
+//! The simulation of all features (`tests/simulation/src/features.rs`) with a rolling upgrade from
+//! an earlier component. `DAYFLY_FIRST_SEED` selects the seeds, and a tenth of `DAYFLY_SEEDS` run.
+
+use std::env;
+
+use anyhow::{Result, ensure};
+use dayfly_core::config::Config;
+use dayfly_core::effect::{Effects, FrameId, Receipt};
+use dayfly_core::http::{Request, Response};
+use dayfly_core::replica::{Part, Saved};
+use dayfly_core::time::Timestamp;
+use dayfly_engine::{Instance, Runtime, VirtualClock, contract};
+use dayfly_tests::chance::Chance;
+use dayfly_tests::component::{SteppedWorld, from_config, from_receipt, from_request, to_effects};
+use dayfly_tests::life::{Life, Maker, Started};
+use dayfly_tests::simulation::features::{Situation, run_seeds};
+
+use crate::cluster::Side;
+use crate::earlier::Earlier;
+
+/// Runs random clusters that are upgraded from `earlier`, and checks them against the model.
+pub fn all_features(earlier: &Earlier) -> Result<()> {
+    let number =
+        |variable: &str, default: u64| env::var(variable).map_or(Ok(default), |text| text.parse());
+    let (first, count) = (
+        number("DAYFLY_FIRST_SEED", 0)?,
+        number("DAYFLY_SEEDS", 200)?.div_ceil(10),
+    );
+    let report = run_seeds(
+        first..first + count,
+        Some(&EarlierMaker(earlier.runtime(Side::Earlier)?)),
+    );
+    ensure!(report.violations.is_empty(), "{report}");
+    let was_tested = report
+        .situations
+        .contains_key(&Situation::ReadOfTtlFromMixedCluster);
+    ensure!(
+        count < 20 || was_tested,
+        "no TTL outlasted an upgrade: {report}"
+    );
+    Ok(())
+}
+
+struct EarlierMaker(Runtime);
+
+impl Maker for EarlierMaker {
+    fn start(&self, config: &Config, now: Timestamp, chance: Chance) -> Result<Started> {
+        let clock = VirtualClock::at_ms(now.0);
+        let mut instance = self.0.instantiate(SteppedWorld {
+            clock: clock.clone(),
+            chance,
+        })?;
+        let started = instance.start(&from_config(config))?;
+        let life = EarlierLife {
+            instance,
+            clock,
+            name: started.name,
+            incarnation: started.incarnation,
+        };
+        Ok(Ok((Box::new(life), to_effects(started.effects))))
+    }
+}
+
+/// An instance of the earlier component in virtual time.
+struct EarlierLife {
+    instance: Instance,
+    clock: VirtualClock,
+    name: String,
+    /// The model only needs this to change when the replica discards its state.
+    incarnation: u64,
+}
+
+impl EarlierLife {
+    fn call<E>(
+        &mut self,
+        now: Timestamp,
+        call: impl FnOnce(&mut Instance) -> Result<contract::Effects, E>,
+    ) -> Result<Effects>
+    where
+        anyhow::Error: From<E>,
+    {
+        self.clock.set_ms(now.0);
+        let effects = call(&mut self.instance)?;
+        Ok(self.convert(effects))
+    }
+
+    fn convert(&mut self, effects: contract::Effects) -> Effects {
+        self.incarnation += u64::from(effects.started_anew);
+        to_effects(effects)
+    }
+}
+
+fn slices(bodies: &[Vec<u8>]) -> Vec<&[u8]> {
+    bodies.iter().map(Vec::as_slice).collect()
+}
+
+impl Life for EarlierLife {
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+
+    fn incarnation(&self) -> u64 {
+        self.incarnation
+    }
+
+    fn wake(&mut self, now: Timestamp, awake_until: Timestamp) -> Result<Effects> {
+        self.call(now, |instance| instance.wake(awake_until.0))
+    }
+
+    fn tick(&mut self, now: Timestamp) -> Result<Effects> {
+        self.call(now, Instance::tick)
+    }
+
+    fn suspend(&mut self, now: Timestamp) -> Result<Effects> {
+        self.call(now, Instance::suspend)
+    }
+
+    fn leave(&mut self, now: Timestamp) -> Result<Effects> {
+        self.call(now, Instance::leave)
+    }
+
+    fn receive(&mut self, now: Timestamp, bodies: &[Vec<u8>]) -> Result<Effects> {
+        self.call(now, |instance| instance.receive(&slices(bodies)))
+    }
+
+    fn settle(&mut self, now: Timestamp, receipts: &[Receipt]) -> Result<Effects> {
+        let receipts: Vec<contract::Receipt> = receipts.iter().map(from_receipt).collect();
+        self.call(now, |instance| instance.settle(&receipts))
+    }
+
+    fn invoke(&mut self, now: Timestamp, request: &Request) -> Result<Response> {
+        self.clock.set_ms(now.0);
+        let contract::Response {
+            status,
+            headers,
+            body,
+            after,
+            effects,
+        } = self.instance.invoke(&from_request(request))?;
+        Ok(Response {
+            status,
+            headers,
+            body,
+            after: after.map(FrameId),
+            effects: self.convert(effects),
+        })
+    }
+
+    fn save(&mut self, now: Timestamp, since: u64) -> Result<Saved> {
+        self.clock.set_ms(now.0);
+        let saved = self.instance.save(since)?;
+        let parts = saved
+            .parts
+            .into_iter()
+            .map(|part| Part {
+                key: part.key,
+                chunk: part.chunk,
+            })
+            .collect();
+        Ok(Saved {
+            version: saved.version,
+            parts,
+        })
+    }
+
+    fn load(&mut self, now: Timestamp, chunk: &[u8]) -> Result<Result<Effects, String>> {
+        let part = contract::Part {
+            key: "any".to_owned(),
+            chunk: chunk.to_vec(),
+        };
+        self.call(now, |instance| instance.load(&part)).map(Ok)
+    }
+
+    fn replay(&mut self, now: Timestamp, bodies: &[Vec<u8>], end: bool) -> Result<Effects> {
+        self.call(now, |instance| instance.replay(&slices(bodies), end))
+    }
+
+    fn set_neighbours(
+        &mut self,
+        now: Timestamp,
+        neighbours: &[String],
+        interval_ms: u32,
+    ) -> Result<Result<Effects, String>> {
+        self.call(now, |instance| {
+            instance.set_neighbours(neighbours, interval_ms)
+        })
+        .map(Ok)
+    }
+
+    fn hold_folding(&mut self) -> Result<()> {
+        Ok(self.instance.hold_folding()?)
+    }
+
+    fn reconnected(&mut self) {
+        // A trap also fails the next call, which reports it.
+        self.instance.reconnected().ok();
+    }
+}
