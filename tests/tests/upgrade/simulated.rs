@@ -20,24 +20,12 @@ use crate::earlier::Earlier;
 
 /// Runs random clusters that are upgraded from `earlier`, and checks them against the model.
 pub fn all_features(earlier: &Earlier) -> Result<()> {
-    let number =
-        |variable: &str, default: u64| env::var(variable).map_or(Ok(default), |text| text.parse());
-    let (first, count) = (
-        number("DAYFLY_FIRST_SEED", 0)?,
-        number("DAYFLY_SEEDS", 200)?.div_ceil(10),
-    );
-    let report = run_seeds(
-        first..first + count,
-        Some(&EarlierMaker(earlier.runtime(Side::Earlier)?)),
-    );
+    let number = |variable: &str, default: u64| env::var(variable).map_or(Ok(default), |text| text.parse());
+    let (first, count) = (number("DAYFLY_FIRST_SEED", 0)?, number("DAYFLY_SEEDS", 200)?.div_ceil(10));
+    let report = run_seeds(first..first + count, Some(&EarlierMaker(earlier.runtime(Side::Earlier)?)));
     ensure!(report.violations.is_empty(), "{report}");
-    let was_tested = report
-        .situations
-        .contains_key(&Situation::ReadOfTtlFromMixedCluster);
-    ensure!(
-        count < 20 || was_tested,
-        "no TTL outlasted an upgrade: {report}"
-    );
+    let was_tested = report.situations.contains_key(&Situation::ReadOfTtlFromMixedCluster);
+    ensure!(count < 20 || was_tested, "no TTL outlasted an upgrade: {report}");
     Ok(())
 }
 
@@ -46,17 +34,9 @@ struct EarlierMaker(Runtime);
 impl Maker for EarlierMaker {
     fn start(&self, config: &Config, now: Timestamp, chance: Chance) -> Result<Started> {
         let clock = VirtualClock::at_ms(now.0);
-        let mut instance = self.0.instantiate(SteppedWorld {
-            clock: clock.clone(),
-            chance,
-        })?;
+        let mut instance = self.0.instantiate(SteppedWorld { clock: clock.clone(), chance })?;
         let started = instance.start(&from_config(config))?;
-        let life = EarlierLife {
-            instance,
-            clock,
-            name: started.name,
-            incarnation: started.incarnation,
-        };
+        let life = EarlierLife { instance, clock, name: started.name, incarnation: started.incarnation };
         Ok(Ok((Box::new(life), to_effects(started.effects))))
     }
 }
@@ -130,44 +110,20 @@ impl Life for EarlierLife {
 
     fn invoke(&mut self, now: Timestamp, request: &Request) -> Result<Response> {
         self.clock.set_ms(now.0);
-        let contract::Response {
-            status,
-            headers,
-            body,
-            after,
-            effects,
-        } = self.instance.invoke(&from_request(request))?;
-        Ok(Response {
-            status,
-            headers,
-            body,
-            after: after.map(FrameId),
-            effects: self.convert(effects),
-        })
+        let contract::Response { status, headers, body, after, effects } =
+            self.instance.invoke(&from_request(request))?;
+        Ok(Response { status, headers, body, after: after.map(FrameId), effects: self.convert(effects) })
     }
 
     fn save(&mut self, now: Timestamp, since: u64) -> Result<Saved> {
         self.clock.set_ms(now.0);
         let saved = self.instance.save(since)?;
-        let parts = saved
-            .parts
-            .into_iter()
-            .map(|part| Part {
-                key: part.key,
-                chunk: part.chunk,
-            })
-            .collect();
-        Ok(Saved {
-            version: saved.version,
-            parts,
-        })
+        let parts = saved.parts.into_iter().map(|part| Part { key: part.key, chunk: part.chunk }).collect();
+        Ok(Saved { version: saved.version, parts })
     }
 
     fn load(&mut self, now: Timestamp, chunk: &[u8]) -> Result<Result<Effects, String>> {
-        let part = contract::Part {
-            key: "any".to_owned(),
-            chunk: chunk.to_vec(),
-        };
+        let part = contract::Part { key: "any".to_owned(), chunk: chunk.to_vec() };
         self.call(now, |instance| instance.load(&part)).map(Ok)
     }
 
@@ -181,10 +137,7 @@ impl Life for EarlierLife {
         neighbours: &[String],
         interval_ms: u32,
     ) -> Result<Result<Effects, String>> {
-        self.call(now, |instance| {
-            instance.set_neighbours(neighbours, interval_ms)
-        })
-        .map(Ok)
+        self.call(now, |instance| instance.set_neighbours(neighbours, interval_ms)).map(Ok)
     }
 
     fn hold_folding(&mut self) -> Result<()> {
