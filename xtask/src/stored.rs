@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 
 use crate::command;
 use crate::component::Component;
+use crate::faketime;
 use crate::program;
 use crate::rabbitmq::RabbitMq;
 use crate::spin::Application;
@@ -27,5 +28,8 @@ pub fn make(workspace: &Workspace, toolchain: &Toolchain, name: &str, like: &str
     let mut test = program::cargo_on_hosts(workspace, &component, "test");
     rabbitmq.announce_to(&mut test);
     applications[0].announce_to(&mut test);
-    command::run(test.env(VARIABLE, format!("{name}:{like}")).args(["--release", "--test", "stored"]))
+    faketime::announce_to(&mut test)?;
+    command::run(test.env(VARIABLE, format!("{name}:{like}")).args(["--release", "--test", "stored"]))?;
+    // The version that wrote the fixture must pass the tests that later versions will face.
+    command::run(test.env_remove(VARIABLE).args(["--", name]))
 }

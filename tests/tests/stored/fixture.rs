@@ -1,11 +1,11 @@
-//! The folders of `tests/stored`, and how their content is compared with what a replica answers. `tests/stored/README.md`
-//! describes the files.
+//! The fixtures in `tests/stored`, and the comparison of their expected contents with a running
+//! replica. `tests/stored/README.md` describes the files.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use dayfly_conformance::expectation::percent_encode;
@@ -15,15 +15,49 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-/// How many differences are told.
-const TOLD: usize = 5;
+use crate::clock::Moment;
+use crate::script::{Call, Session, Step};
 
-/// What one version stored.
+/// The file that holds a fixture's [`Manifest`].
+pub const MANIFEST: &str = "manifest.json";
+/// The most differences that an error lists.
+const DIFFERENCES_MAX: usize = 5;
+
+/// The data that one release stored, either plain or sealed.
 #[derive(Clone, Debug)]
 pub struct Fixture {
-    /// The name of its folder: that of the version, or of its commit.
+    /// The name of its directory: the version or commit that wrote it.
     pub name: String,
+    /// Absent for releases that had no TTLs, sealing or buckets.
+    pub manifest: Option<Manifest>,
+    /// Whether this is the variant that is encrypted with the manifest's cluster key.
+    pub is_sealed: bool,
     folder: PathBuf,
+}
+
+/// The times and the key that are needed to open a fixture.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Manifest {
+    /// When it was written, in milliseconds since 1970.
+    pub written_at: u64,
+    /// The distant deadline that its `expires_at` values use.
+    pub deadline: u64,
+    /// The made-up key of the sealed variant.
+    pub cluster_key: String,
+}
+
+/// One key in `expected.json`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Expected {
+    key: String,
+    #[serde(rename = "type")]
+    data_type: String,
+    value: Value,
+    expires_at: Option<u64>,
+    /// The value once some of its elements or fields have expired.
+    after_deadline: Option<Value>,
 }
 
 /// Whose log it was, and how the queue was declared.
@@ -55,7 +89,7 @@ pub struct Message {
     pub body: Vec<u8>,
 }
 
-/// A pair of a key-value store.
+/// A pair of a key-value store, or an object in a bucket.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Pair {
@@ -83,88 +117,145 @@ mod bytes {
 }
 
 impl Fixture {
-    /// All that are there.
-    ///
-    /// # Errors
-    /// There are none.
+    /// Every variant of every fixture. Finding none is an error.
     pub fn all() -> Result<Vec<Self>> {
         let place = place();
         let mut found = Vec::new();
         for entry in fs::read_dir(&place).with_context(|| place.display().to_string())? {
             let entry = entry?;
             if entry.file_type()?.is_dir() {
-                found.push(Self::named(&entry.file_name().to_string_lossy()));
+                found.extend(Self::named(&entry.file_name().to_string_lossy())?.variants());
             }
         }
-        ensure!(!found.is_empty(), "{} has no folder", place.display());
-        found.sort_by(|one, other| one.name.cmp(&other.name));
+        ensure!(!found.is_empty(), "{} has no fixtures", place.display());
+        found.sort_by_key(Self::label);
         Ok(found)
     }
 
-    /// The one of this name, which need not be there.
-    pub fn named(name: &str) -> Self {
-        Self { name: name.to_owned(), folder: place().join(name) }
+    /// The plain variant of the fixture with this name, which need not exist yet.
+    pub fn named(name: &str) -> Result<Self> {
+        let folder = place().join(name);
+        let path = folder.join(MANIFEST);
+        let manifest = if path.exists() { read_lines(&path)?.pop() } else { None };
+        Ok(Self { name: name.to_owned(), manifest, is_sealed: false, folder })
     }
 
-    /// A file or folder in it.
+    /// The plain variant, and the sealed one if the release could seal.
+    pub fn variants(self) -> Vec<Self> {
+        let sealed = self.manifest.is_some().then(|| Self { is_sealed: true, ..self.clone() });
+        std::iter::once(self).chain(sealed).collect()
+    }
+
+    /// The prefix of this variant's test names.
+    pub fn label(&self) -> String {
+        format!("{}{}", self.name, if self.is_sealed { "-sealed" } else { "" })
+    }
+
+    /// The name of the cluster that wrote one of this variant's stores.
+    pub fn cluster(&self, store: &str) -> String {
+        format!("stored-{store}-{}", self.label())
+    }
+
+    /// The cluster key, if this variant is sealed.
+    pub fn key(&self) -> Option<&str> {
+        self.manifest.as_ref().filter(|_| self.is_sealed).map(|manifest| manifest.cluster_key.as_str())
+    }
+
+    /// Command-line arguments, with the cluster key added if this variant is sealed.
+    pub fn with_key<'a>(&'a self, arguments: &[&'a str]) -> Vec<&'a str> {
+        arguments.iter().copied().chain(self.key().into_iter().flat_map(|key| ["--cluster-keys", key])).collect()
+    }
+
+    /// The path of a file that both variants share.
     pub fn path(&self, name: &str) -> PathBuf {
         self.folder.join(name)
     }
 
-    /// The operations that made the content, one in each line.
-    pub fn operations(&self) -> Result<Vec<Value>> {
+    /// The path of one of this variant's stores.
+    pub fn stored(&self, name: &str) -> PathBuf {
+        if self.is_sealed { self.path("sealed").join(name) } else { self.path(name) }
+    }
+
+    /// The steps that wrote the data.
+    pub fn steps(&self) -> Result<Vec<Step>> {
         read_lines(&self.path("ops.jsonl"))
     }
 
-    /// Every key with its value.
-    pub fn expected(&self) -> Result<BTreeMap<Key, Value>> {
-        #[derive(Deserialize)]
-        #[serde(deny_unknown_fields)]
-        struct Entry {
-            key: String,
-            #[serde(rename = "type")]
-            data_type: String,
-            value: Value,
-        }
-        let path = self.path("expected.json");
-        let text = fs::read(&path).with_context(|| path.display().to_string())?;
-        let entries: Vec<Entry> = serde_json::from_slice(&text)?;
-        ensure!(!entries.is_empty(), "{} has no key", path.display());
-        Ok(entries.into_iter().map(|entry| ((entry.data_type, entry.key), entry.value)).collect())
-    }
-
-    /// The broker's log.
+    /// The broker log.
     pub fn log(&self) -> Result<(Log, Vec<Message>)> {
-        let path = self.path("log.jsonl");
-        let mut lines = read_lines::<Value>(&path)?.into_iter();
-        let head = serde_json::from_value(lines.next().context("an empty file")?)?;
+        let mut lines = read_lines::<Value>(&self.stored("log.jsonl"))?.into_iter();
+        let head = serde_json::from_value(lines.next().context("log.jsonl is empty")?)?;
         let messages = lines.map(|line| Ok(serde_json::from_value(line)?)).collect::<Result<_>>()?;
         Ok((head, messages))
     }
 
-    /// The key-value store of an application for Spin.
-    pub fn spin(&self) -> Result<Vec<Pair>> {
-        read_lines(&self.path("spin.jsonl"))
+    /// The contents of Spin's key-value store or of the bucket.
+    pub fn pairs(&self, file: &str) -> Result<Vec<Pair>> {
+        read_lines(&self.stored(file))
     }
 
-    /// Reads everything that a replica has, and compares.
-    ///
-    /// # Errors
-    /// What differs.
-    pub fn compare(&self, url: &str) -> Result<()> {
-        let expected = self.expected()?;
+    /// Compares the contents, then checks that the data still behaves correctly under writes:
+    /// retries take no effect, and the requests in `checks.jsonl` get their expected responses.
+    pub fn verify(&self, store: &str, url: &str, moment: Moment) -> Result<()> {
+        self.compare(url, moment)?;
+        if self.manifest.is_none() {
+            return Ok(());
+        }
+        let mut session = Session::new(url);
+        if moment == Moment::SameDay {
+            self.retry_writes(&mut session)?;
+            self.compare(url, moment).context("after retrying the writes that have an idempotency key")?;
+        }
+        let mut checks: Vec<Call> = read_lines(&self.path("checks.jsonl"))?;
+        checks.retain(|check| check.after_deadline.is_none_or(|after| after == (moment == Moment::AfterDeadline)));
+        checks.retain(|check| check.except.as_deref() != Some(store));
+        checks.iter().try_for_each(|check| session.check(check))
+    }
+
+    fn retry_writes(&self, session: &mut Session) -> Result<()> {
+        let other = Call::batch(&json!({ "type": "gcounter", "key": "reused", "increment": 1 }));
+        let expect = [("error".to_owned(), json!({ "code": "key_reused" }))].into_iter().collect();
+        let other = Call { expect, ..other };
+        for step in self.steps()? {
+            if let Step::Request(call @ Call { idempotency_key: Some(_), .. }) = step {
+                session.check(&call)?;
+                session.check(&Call { idempotency_key: call.idempotency_key, ..other.clone() })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a replica has exactly the expected keys, values and deadlines.
+    pub fn compare(&self, url: &str, moment: Moment) -> Result<()> {
+        let expected = self.expected(moment)?;
         let mut client = Client::new(url)?;
         let mut found = BTreeMap::new();
         for key in list_keys(|target| client.get(target))? {
-            let answer = client.get(&format!("/v1/data/{}/{}", key.0, percent_encode(&key.1)))?;
-            found.insert(key, answer.value()?);
+            let response = client.get(&format!("/v1/data/{}/{}", key.0, percent_encode(&key.1)))?;
+            let value = response.value().with_context(|| format!("{key:?} is listed"))?;
+            found.insert(key, (value, response.json()?["expires_at"].as_u64()));
         }
         let keys = expected.keys().chain(found.keys().filter(|key| !expected.contains_key(*key)));
         let differs = |key: &&Key| expected.get(*key) != found.get(*key);
-        let told = |key: &Key| format!("{key:?} is {:?} in place of {:?}", found.get(key), expected.get(key));
-        let differences: Vec<String> = keys.filter(differs).take(TOLD).map(told).collect();
+        let describe = |key: &Key| format!("{key:?} is {:?}, expected {:?}", found.get(key), expected.get(key));
+        let differences: Vec<String> = keys.filter(differs).take(DIFFERENCES_MAX).map(describe).collect();
         ensure!(differences.is_empty(), "{url}: {}", differences.join("; "));
         Ok(())
+    }
+
+    /// Every key with its value and deadline.
+    fn expected(&self, moment: Moment) -> Result<BTreeMap<Key, (Value, Option<u64>)>> {
+        let path = self.path("expected.json");
+        let text = fs::read(&path).with_context(|| path.display().to_string())?;
+        let entries: Vec<Expected> = serde_json::from_slice(&text)?;
+        ensure!(!entries.is_empty(), "{} has no keys", path.display());
+        let is_late = moment == Moment::AfterDeadline;
+        let live = entries.into_iter().filter(|entry| !is_late || entry.expires_at.is_none());
+        let row = |entry: Expected| {
+            let value = entry.after_deadline.filter(|_| is_late).unwrap_or(entry.value);
+            ((entry.data_type, entry.key), (value, entry.expires_at))
+        };
+        Ok(live.map(row).collect())
     }
 }
 
@@ -200,22 +291,6 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
             copy(&entry.path(), &place)?;
         } else {
             fs::copy(entry.path(), &place).with_context(|| place.display().to_string())?;
-        }
-    }
-    Ok(())
-}
-
-/// Applies these operations at a server, one request each.
-///
-/// # Errors
-/// One is refused.
-pub fn apply(url: &str, operations: &[Value]) -> Result<()> {
-    let mut client = Client::new(url)?;
-    let json_header = [("content-type".to_owned(), b"application/json".to_vec())];
-    for operation in operations {
-        let answer = client.send("POST", "/v1/batch", &json_header, json!([operation]).to_string().as_bytes())?;
-        if answer.status != 200 {
-            bail!("{operation}: {} {}", answer.status, String::from_utf8_lossy(&answer.body));
         }
     }
     Ok(())

@@ -1,49 +1,74 @@
-//! What earlier versions stored is opened by the present programs: each folder of `tests/stored` is what one version left in a
-//! folder of `dayfly up --data`, in the broker's log, and in the key-value store of an application for Spin. Every key is
-//! read and compared, and nothing else may be there. One test a version and way to open.
+//! Checks that the current binaries open data stored by earlier releases. Each directory in
+//! `tests/stored` holds what one release wrote to a data directory, the broker log, Spin's
+//! key-value store and a bucket. There is one test per release and store.
 //!
-//! With `DAYFLY_STORE`, as `cargo xtask store` runs it, it makes such a folder instead.
+//! With `DAYFLY_STORE`, which `cargo xtask store` sets, this program writes a fixture instead.
 
+mod clock;
 mod fixture;
 mod make;
 mod open;
+mod proxy;
+mod s3;
+mod script;
 mod stream;
 
 use std::env;
 use std::process::ExitCode;
 
+use anyhow::Result;
 use libtest_mimic::{Arguments, Failed, Trial};
 
+use crate::clock::Moment;
 use crate::fixture::Fixture;
 
-/// Names the folder to make, and the one whose content it is to have, with a `:` between.
+/// `NAME:LIKE`: the fixture to write, and the fixture whose script it copies.
 const MAKE_VARIABLE: &str = "DAYFLY_STORE";
 
 fn main() -> ExitCode {
     let arguments = Arguments::from_args();
     let trials = match env::var(MAKE_VARIABLE) {
-        Ok(names) => vec![Trial::test("store", move || make::make(&names).map_err(failed))],
-        Err(_) => match Fixture::all() {
-            Ok(fixtures) => fixtures.into_iter().flat_map(trials).collect(),
-            // Not silence: a suite without these tests must not pass.
-            Err(error) => vec![Trial::test("what_was_stored_is_here", move || Err(failed(error)))],
-        },
+        Ok(names) => make::fixtures(&names).map(|fixtures| fixtures.iter().flat_map(making).collect()),
+        Err(_) => Fixture::all().map(|fixtures| fixtures.iter().flat_map(opening).collect()),
     };
+    // Missing fixtures must fail the suite rather than shrink it.
+    let trials = trials.unwrap_or_else(|error| vec![Trial::test("fixtures_are_present", move || Err(failed(error)))]);
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
-fn trials(fixture: Fixture) -> Vec<Trial> {
-    let trial = |name: &str, open: fn(&Fixture) -> anyhow::Result<()>| {
+fn making(fixture: &Fixture) -> Vec<Trial> {
+    let trial = |(file, make): (&str, make::Make)| {
         let fixture = fixture.clone();
-        Trial::test(format!("{}::{name}", fixture.name), move || open(&fixture).map_err(failed))
+        Trial::test(format!("{}::{file}", fixture.label()), move || make(&fixture).map_err(failed))
     };
-    vec![
-        trial("up_opens_the_folder", open::folder_by_up),
-        trial("node_opens_each_replicas_folder", open::folder_by_node),
-        trial("the_folder_is_folded_and_opens_again", open::folded),
-        trial("a_node_that_finds_nobody_reads_the_log", open::log),
-        trial("an_application_starts_from_its_store", open::spin),
-    ]
+    make::STORES.into_iter().filter(|(file, _)| !fixture.stored(file).exists()).map(trial).collect()
+}
+
+fn opening(fixture: &Fixture) -> Vec<Trial> {
+    let trial = |name: &str, moments: &'static [Moment], open: fn(&Fixture, Moment) -> Result<()>| {
+        let (fixture, name) = (fixture.clone(), format!("{}::{name}", fixture.label()));
+        Trial::test(name.clone(), move || {
+            match &fixture.manifest {
+                Some(manifest) => clock::run_at(&name, manifest, moments, |moment| open(&fixture, moment)),
+                None => open(&fixture, Moment::YearsLater),
+            }
+            .map_err(failed)
+        })
+    };
+    let mut trials = vec![
+        trial("up_opens_the_directory", &Moment::ALL, open::directory_by_up),
+        trial("node_opens_each_replica_directory", &[Moment::SameDay], open::directory_by_node),
+        trial("node_recovers_from_the_log", &Moment::ALL, open::log),
+        trial("spin_starts_from_its_store", &Moment::ALL, open::spin),
+    ];
+    if fixture.manifest.is_some() {
+        trials.push(trial("up_opens_the_bucket", &Moment::ALL, open::bucket));
+    }
+    if !fixture.is_sealed {
+        // It waits for about a minute, so it starts first.
+        trials.insert(0, trial("the_directory_is_folded_and_reopened", &[Moment::SameDay], open::folded));
+    }
+    trials
 }
 
 fn failed(error: anyhow::Error) -> Failed {

@@ -1,148 +1,218 @@
-//! Makes what is missing of a folder of `tests/stored`, with the present programs.
+//! Writes a fixture: runs its `ops.jsonl` against each kind of store and saves what is left.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
+use dayfly_engine::world::system_now_ms;
 use dayfly_spin_platform::Shelf;
 use dayfly_tests::application::{Application, Platform, StateFolder};
+use dayfly_tests::client::Client;
 use dayfly_tests::control::control;
 use dayfly_tests::node::Node;
+use dayfly_tests::patience::await_that;
+use dayfly_tests::process::Process;
 use dayfly_tests::program::Program;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::fixture::{Fixture, Log, Message, Pair, apply, copy, write_lines};
+use crate::fixture::{Fixture, Log, MANIFEST, Manifest, Message, Pair, copy, write_lines};
+use crate::proxy::BrokerProxy;
+use crate::s3::{self, S3};
+use crate::script::{Call, Event, Session, Step};
 use crate::stream;
 
-/// The smallest log that there is: a snapshot is written into it when a quarter of it is new.
+/// Writes one store of a fixture.
+pub type Make = fn(&Fixture) -> Result<()>;
+
+/// The file of each store, and the function that writes it.
+pub const STORES: [(&str, Make); 4] =
+    [("data", directory), ("log.jsonl", log), ("spin.jsonl", spin), ("bucket.jsonl", bucket)];
+
+/// The smallest allowed log.
 const LOG_MIB: u32 = 16;
-/// What the broker is told to keep of it, so that the file stays small. It drops whole segments.
-const KEPT: &str = r#"{"max-length-bytes":32768,"stream-max-segment-size-bytes":16384}"#;
-/// So many operations follow the snapshot in the log, and the last bundle in the store of Spin.
-const LATE: usize = 2;
-/// What is written until a snapshot is due, and how much at a time.
-const FILLER: &str = "filler";
-const FILLER_BYTES: usize = 4_000;
-/// How long a snapshot is waited for.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// After so long without a request an instance of an application has stored what it has, and has ended.
+/// Retention in seconds, short enough for folding to finish within a minute.
+const RETENTION: &str = "8";
+/// Longer than a writer id is used, which is a quarter of the retention.
+const WRITER_LIFETIME: Duration = Duration::from_secs(3);
+const FOLD_TIMEOUT: Duration = Duration::from_secs(300);
+/// Shorter than the idle time after which Spin drops an instance.
+const POLL: Duration = Duration::from_millis(400);
+/// Long enough for a periodic save, and shorter than the 5 s after which a lease is returned.
+const BEFORE_KILL: Duration = Duration::from_secs(3);
+/// After this long without a request, a Spin instance has saved its state and stopped.
 const IDLE: Duration = Duration::from_secs(4);
 
-/// Makes a part of a folder.
-type Make = fn(&Fixture) -> Result<()>;
-
-/// Makes the folder. `names` is its name and, after a colon, that of the one whose content it is to have.
-///
-/// # Errors
-/// Something cannot be made, or does not hold what it should.
-pub fn make(names: &str) -> Result<()> {
-    let (name, like) = names.split_once(':').context("NAME:LIKE")?;
-    let (fixture, like) = (Fixture::named(name), Fixture::named(like));
-    fs::create_dir_all(fixture.path(""))?;
-    for file in ["ops.jsonl", "expected.json"] {
+/// Prepares the fixture `NAME` from the scripts of `LIKE`, and returns its plain and sealed variant.
+pub fn fixtures(names: &str) -> Result<Vec<Fixture>> {
+    let (name, like) = names.split_once(':').context("expected NAME:LIKE")?;
+    let (fixture, like) = (Fixture::named(name)?, Fixture::named(like)?);
+    fs::create_dir_all(fixture.path("sealed"))?;
+    for file in ["ops.jsonl", "expected.json", "checks.jsonl"] {
         if !fixture.path(file).exists() {
             fs::copy(like.path(file), fixture.path(file)).with_context(|| like.path(file).display().to_string())?;
         }
     }
-    let parts: [(&str, Make); 3] = [("data", data), ("log.jsonl", log), ("spin.jsonl", spin)];
-    for (file, make) in parts {
-        if !fixture.path(file).exists() {
-            make(&fixture).with_context(|| format!("{file} cannot be made"))?;
-            eprintln!("{} is made", fixture.path(file).display());
-        }
+    if fixture.manifest.is_none() {
+        let like = like.manifest.with_context(|| format!("{} has no {MANIFEST}", like.name))?;
+        write_lines(&fixture.path(MANIFEST), [serde_json::to_value(Manifest { written_at: system_now_ms(), ..like })])?;
     }
-    Ok(())
+    Ok(Fixture::named(name)?.variants())
 }
 
-/// What `dayfly up --data` leaves when it is ended.
-fn data(fixture: &Fixture) -> Result<()> {
-    // Outside of the checkout until it is whole.
+fn directory(fixture: &Fixture) -> Result<()> {
+    // Outside the checkout until it is complete.
     let state = StateFolder::new()?;
-    let folder = state.state();
-    let program = Program::up(&["--data", folder.to_str().context("a folder in UTF-8")?])?;
-    apply(program.url(), &fixture.operations()?)?;
-    fixture.compare(program.url())?;
+    let (folder, cluster) = (state.state(), fixture.cluster("data"));
+    let data = folder.to_str().context("the temporary directory is not UTF-8")?;
+    let proxy = BrokerProxy::start()?;
+    let arguments = up_arguments(fixture, &proxy, &cluster, data);
+    let (early, late) = phases(fixture)?;
+    let program = Program::up(&arguments)?;
+    run(&early, program.url(), &proxy)?;
     program.end()?;
-    copy(&folder, &fixture.path("data"))
+    let program = Program::up(&arguments)?;
+    run(&late, program.url(), &proxy)?;
+    drop(program);
+    copy(&folder, &fixture.stored("data"))
 }
 
-/// A log whose oldest frames are gone: what they told is in a snapshot, and the last operations follow it.
-fn log(fixture: &Fixture) -> Result<()> {
-    let cluster = format!("stored-log-{}", fixture.name);
-    let queue = stream::name(&cluster);
-    let pattern = format!("^{}$", queue.replace('.', "\\."));
-    // An attempt that failed may have left one.
-    stream::remove(&cluster)?;
-    control(&["set_policy", "--apply-to", "queues", &cluster, &pattern, KEPT])?;
-    let node = Node::start(&cluster, "writer", &["--log-mib", &LOG_MIB.to_string()])?;
-    node.await_ready()?;
-    let operations = fixture.operations()?;
-    let (early, late) = operations.split_at(operations.len().saturating_sub(LATE));
-    apply(node.url(), early)?;
-    let (last_early, _) = stream::read(&cluster)?.pop().context("an empty log")?;
+fn bucket(fixture: &Fixture) -> Result<()> {
+    let (s3, proxy, cluster) = (S3::start(Vec::new())?, BrokerProxy::start()?, fixture.cluster("bucket"));
+    let arguments =
+        [vec!["up", "--json", "--listen", "127.0.0.1:0"], up_arguments(fixture, &proxy, &cluster, s3::DATA)].concat();
+    let (early, late) = phases(fixture)?;
+    let process = Process::listening_apart(s3.program()?, &arguments)?;
+    run(&early, process.url(), &proxy)?;
+    process.end()?;
+    let process = Process::listening_apart(s3.program()?, &arguments)?;
+    run(&late, process.url(), &proxy)?;
+    drop(process);
+    write_lines(&fixture.stored("bucket.jsonl"), s3.objects().iter().map(serde_json::to_value))
+}
 
-    let until = Instant::now() + PATIENCE;
-    let mut number = 0;
-    while node.status()?.log.written == 0 {
-        ensure!(Instant::now() < until, "no snapshot is written");
-        let told: Value = node.client()?.get("/v1/status")?.json()?;
-        if told["log"]["new_bytes"].as_u64() > Some(u64::from(LOG_MIB) << 18) {
-            thread::sleep(Duration::from_millis(50));
-            continue;
-        }
-        let text = format!("{number} {}", "x".repeat(FILLER_BYTES));
-        apply(node.url(), &[json!({"type": "lwwregister", "key": FILLER, "set": text})])?;
-        number += 1;
-    }
-    apply(node.url(), &[json!({"type": "lwwregister", "key": FILLER, "delete": true})])?;
-    apply(node.url(), late)?;
-    fixture.compare(node.url())?;
+fn up_arguments<'a>(fixture: &'a Fixture, proxy: &'a BrokerProxy, cluster: &'a str, data: &'a str) -> Vec<&'a str> {
+    let store = ["--data", data, "--save-seconds", "1", "--retention", RETENTION];
+    fixture.with_key(&[&store[..], &["--broker", &proxy.url, "--cluster", cluster]].concat())
+}
+
+/// Keeps only the tail of the log, as a broker does once the log is full: a snapshot of the first
+/// phase, followed by the frames of the second.
+fn log(fixture: &Fixture) -> Result<()> {
+    let (proxy, cluster, log_mib) = (BrokerProxy::start()?, fixture.cluster("log"), LOG_MIB.to_string());
+    // A failed attempt may have left a log behind.
+    stream::remove(&cluster)?;
+    let start = |name: &str| -> Result<Node> {
+        let arguments = fixture.with_key(&["--log-mib", &log_mib, "--retention", RETENTION]);
+        let node = Node::start_at(&proxy.url, &cluster, name, &arguments)?;
+        node.await_ready().map(|()| node)
+    };
+    let (early, late) = phases(fixture)?;
+    let node = start("first")?;
+    run(&early, node.url(), &proxy)?;
+    node.leave()?;
+    let (last_early, _) = stream::read(&cluster)?.pop().context("the log is empty")?;
+
+    let node = start("second")?;
+    Session::new(node.url()).check(&Call { request: "POST /v1/snapshot".to_owned(), ..Call::default() })?;
+    await_that("a snapshot is written", || Ok(node.status()?.log.written > 0))?;
+    run(&late, node.url(), &proxy)?;
     node.kill()?;
 
-    let messages = stream::read(&cluster)?;
-    let first_offset = messages.first().context("an empty log")?.0;
-    ensure!(first_offset > last_early, "the log still has what the snapshot is to tell: {first_offset}");
-    let log = Log { arguments: arguments(&queue)?, cluster: cluster.clone(), log_mib: LOG_MIB, first_offset };
-    let messages: Vec<Message> = messages.into_iter().map(|(_, message)| message).collect();
+    let tail = stream::read(&cluster)?.into_iter().filter(|(offset, _)| *offset > last_early);
+    let messages: Vec<Message> = tail.map(|(_, message)| message).collect();
+    let arguments = queue_arguments(&stream::name(&cluster))?;
+    let log = Log { arguments, cluster: cluster.clone(), log_mib: LOG_MIB, first_offset: last_early + 1 };
     let lines = std::iter::once(serde_json::to_value(log)).chain(messages.iter().map(serde_json::to_value));
-    write_lines(&fixture.path("log.jsonl"), lines)?;
-    control(&["clear_policy", &cluster])?;
+    write_lines(&fixture.stored("log.jsonl"), lines)?;
     stream::remove(&cluster)
 }
 
-/// What a queue was declared with.
-fn arguments(queue: &str) -> Result<std::collections::BTreeMap<String, Value>> {
-    let told = control(&["-q", "list_queues", "--formatter", "json", "name", "arguments"])?;
-    let queues: Vec<Value> = serde_json::from_str(&told)?;
+/// The arguments that a queue was declared with.
+fn queue_arguments(queue: &str) -> Result<BTreeMap<String, Value>> {
+    let listing = control(&["-q", "list_queues", "--formatter", "json", "name", "arguments"])?;
+    let queues: Vec<Value> = serde_json::from_str(&listing)?;
     let found = queues.into_iter().find(|other| other["name"] == queue).context("the queue is not listed")?;
-    // Each with the type that AMQP gives it.
+    // Name, AMQP type and value.
     let arguments: Vec<(String, String, Value)> =
         serde_json::from_value(found["arguments"].clone()).with_context(|| found["arguments"].to_string())?;
     Ok(arguments.into_iter().map(|(name, _, value)| (name, value)).collect())
 }
 
-/// A store with a bundle, made when an instance ended, and with the frames of the last writes, after which the platform was killed.
+/// Leaves bundles of the first phase, and single frames of the second.
 fn spin(fixture: &Fixture) -> Result<()> {
-    let cluster = format!("stored-spin-{}", fixture.name);
-    let state = StateFolder::new()?;
-    let operations = fixture.operations()?;
-    let (early, late) = operations.split_at(operations.len().saturating_sub(LATE));
-    for (operations, idle) in [(early, IDLE), (late, Duration::ZERO)] {
-        let application = Application::start(Platform::Ours, &cluster, &state, &[])?;
+    let (state, proxy, cluster) = (StateFolder::new()?, BrokerProxy::start()?, fixture.cluster("spin"));
+    let address = proxy.address.to_string();
+    let mut variables: Vec<(&str, &str)> =
+        vec![("broker", &*proxy.url), ("broker_address", &address), ("cluster", &cluster), ("retention", RETENTION)];
+    variables.extend(fixture.key().map(|key| ("cluster_keys", key)));
+    let (early, late) = phases(fixture)?;
+    for (steps, idle) in [(early, IDLE), (late, Duration::ZERO)] {
+        let application = Application::start_with(Platform::Ours, &state, &variables, &[])?;
         application.await_filled()?;
-        apply(application.url(), operations)?;
+        run(&steps, application.url(), &proxy)?;
         thread::sleep(idle);
         application.kill()?;
     }
     let shelf = Shelf::in_folder(&state.state())?;
     let pair = |key: String| {
-        let value = shelf.get(&key)?.with_context(|| format!("{key} has gone"))?;
+        let value = shelf.get(&key)?.with_context(|| format!("{key} has disappeared"))?;
         Ok(Pair { key, value })
     };
     let pairs: Vec<Pair> = shelf.keys()?.into_iter().map(pair).collect::<Result<_>>()?;
     for kind in ["state", "write"] {
-        ensure!(pairs.iter().any(|pair| pair.key.contains(kind)), "there is no {kind}");
+        ensure!(pairs.iter().any(|pair| pair.key.contains(kind)), "the store has no {kind} value");
     }
-    write_lines(&fixture.path("spin.jsonl"), pairs.iter().map(serde_json::to_value))
+    write_lines(&fixture.stored("spin.jsonl"), pairs.iter().map(serde_json::to_value))
+}
+
+/// The steps before and after the restart.
+fn phases(fixture: &Fixture) -> Result<(Vec<Step>, Vec<Step>)> {
+    let steps = fixture.steps()?;
+    let restart = steps.iter().position(|step| matches!(step, Step::Event { then: Event::Restart }));
+    let restart = restart.context("ops.jsonl has no restart")?;
+    Ok((steps[..restart].to_vec(), steps[restart + 1..].to_vec()))
+}
+
+/// Runs one phase. The caller stops or kills the server afterwards.
+fn run(steps: &[Step], url: &str, proxy: &BrokerProxy) -> Result<()> {
+    let mut session = Session::new(url);
+    for step in steps {
+        match step {
+            Step::Request(call) => session.check(call)?,
+            Step::Operation(operation) => session.check(&Call::batch(operation))?,
+            Step::Event { then: Event::NextWriter } => {
+                let start = Instant::now();
+                poll_status(url, |_| start.elapsed() > WRITER_LIFETIME)?;
+            }
+            Step::Event { then: Event::Fold } => {
+                poll_status(url, |status| status["folding"]["folded"].as_u64() > Some(0))?;
+            }
+            Step::Event { then: Event::Restart } => bail!("ops.jsonl has more than one restart"),
+            Step::Kill { killed_during } => {
+                // Lets the earlier writes reach every replica first.
+                thread::sleep(POLL);
+                proxy.mute();
+                let (mut session, call) = (session.clone(), killed_during.clone());
+                let request = thread::spawn(move || session.send(&call));
+                thread::sleep(BEFORE_KILL);
+                ensure!(!request.is_finished(), "{killed_during:?} finished before the kill");
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Polls `/v1/status` until `is_done`. The requests also keep a Spin instance alive.
+fn poll_status(url: &str, is_done: impl Fn(&Value) -> bool) -> Result<()> {
+    let deadline = Instant::now() + FOLD_TIMEOUT;
+    loop {
+        let status = Client::new(url)?.get("/v1/status")?.json()?;
+        if is_done(&status) {
+            return Ok(());
+        }
+        ensure!(Instant::now() < deadline, "timed out with the status {status}");
+        thread::sleep(POLL);
+    }
 }

@@ -1,4 +1,4 @@
-//! Opens what was stored, each in every way in which a user would.
+//! Opens each store of a fixture the way a user would.
 
 use std::env;
 use std::fs;
@@ -10,10 +10,14 @@ use dayfly_spin_platform::Shelf;
 use dayfly_tests::application::{Application, Platform, StateFolder};
 use dayfly_tests::client::Client;
 use dayfly_tests::node::{Node, fresh_cluster};
+use dayfly_tests::patience::await_that;
+use dayfly_tests::process::Process;
 use dayfly_tests::program::Program;
 use dayfly_tests::status::Status;
 
+use crate::clock::Moment;
 use crate::fixture::{Fixture, copy};
+use crate::s3::{self, S3};
 use crate::stream;
 
 /// How long replicas may take to agree on a busy machine.
@@ -43,19 +47,36 @@ impl Drop for Copied {
 }
 
 /// `dayfly up --data`: each of its replicas has everything.
-pub fn folder_by_up(fixture: &Fixture) -> Result<()> {
-    let data = Copied::of(&fixture.path("data"))?;
-    let program = Program::up(&["--data", data.path()?])?;
-    let urls: Vec<String> =
-        program.all_members(3)?.iter().map(|name| format!("{}/replicas/{name}", program.url())).collect();
-    await_agreement(&urls)?;
-    urls.iter().try_for_each(|url| fixture.compare(url))?;
+pub fn directory_by_up(fixture: &Fixture, moment: Moment) -> Result<()> {
+    let data = Copied::of(&fixture.stored("data"))?;
+    let program = Program::up(&fixture.with_key(&["--data", data.path()?]))?;
+    verify_cluster(fixture, "data", program.url(), moment)?;
     program.end().map(|_| ())
 }
 
+/// `dayfly up --data s3://…`.
+pub fn bucket(fixture: &Fixture, moment: Moment) -> Result<()> {
+    let (s3, cluster) = (S3::start(fixture.pairs("bucket.jsonl")?)?, fixture.cluster("bucket"));
+    let arguments = ["up", "--json", "--listen", "127.0.0.1:0", "--data", s3::DATA, "--cluster", &cluster];
+    let process = Process::listening_apart(s3.program()?, &fixture.with_key(&arguments))?;
+    verify_cluster(fixture, "bucket", process.url(), moment)?;
+    process.end().map(|_| ())
+}
+
+/// Verifies a `dayfly up` of three replicas, each of which must hold everything.
+fn verify_cluster(fixture: &Fixture, store: &str, url: &str, moment: Moment) -> Result<()> {
+    let urls: Vec<String> = (1..=3).map(|number| format!("{url}/replicas/local-{number}")).collect();
+    for url in &urls {
+        await_that("the replica has started", || Ok(Client::new(url)?.get("/v1/status")?.status == 200))?;
+    }
+    await_agreement(&urls)?;
+    urls.iter().try_for_each(|url| fixture.compare(url, moment))?;
+    fixture.verify(store, url, moment)
+}
+
 /// The total of its writer in a counter is summed up with a later one, and all values stay.
-pub fn folded(fixture: &Fixture) -> Result<()> {
-    let data = Copied::of(&fixture.path("data"))?;
+pub fn folded(fixture: &Fixture, moment: Moment) -> Result<()> {
+    let data = Copied::of(&fixture.stored("data"))?;
     let start = || -> Result<Program> {
         let program = Program::up(&["--data", data.path()?, "--replicas", "1", "--retention", "4"])?;
         await_agreement(&[program.url().to_owned()]).map(|()| program)
@@ -72,11 +93,11 @@ pub fn folded(fixture: &Fixture) -> Result<()> {
         ensure!(Instant::now() < until, "nothing is folded: {:?}", status(program.url())?);
         std::thread::sleep(10 * POLL);
     }
-    fixture.compare(program.url())?;
+    fixture.compare(program.url(), moment)?;
     program.end()?;
     let program = start()?;
     ensure!(entries(&program)? < before, "the fold was not stored");
-    fixture.compare(program.url())?;
+    fixture.verify("data", program.url(), moment)?;
     program.end().map(|_| ())
 }
 
@@ -97,17 +118,17 @@ fn await_agreement(urls: &[String]) -> Result<()> {
 }
 
 /// `dayfly node --data`, with the folder of each replica of that cluster.
-pub fn folder_by_node(fixture: &Fixture) -> Result<()> {
+pub fn directory_by_node(fixture: &Fixture, moment: Moment) -> Result<()> {
     let mut opened = 0;
-    for entry in fs::read_dir(fixture.path("data"))? {
+    for entry in fs::read_dir(fixture.stored("data"))? {
         let entry = entry?;
         if !entry.file_type()?.is_dir() {
             continue;
         }
         let data = Copied::of(&entry.path())?;
-        let node = Node::start(&fresh_cluster("stored"), "alone", &["--data", data.path()?])?;
+        let node = Node::start(&fresh_cluster("stored"), "alone", &fixture.with_key(&["--data", data.path()?]))?;
         node.await_ready()?;
-        fixture.compare(node.url())?;
+        fixture.compare(node.url(), moment)?;
         node.leave()?;
         opened += 1;
     }
@@ -116,26 +137,28 @@ pub fn folder_by_node(fixture: &Fixture) -> Result<()> {
 }
 
 /// `dayfly node --log`, where nobody lives.
-pub fn log(fixture: &Fixture) -> Result<()> {
+pub fn log(fixture: &Fixture, moment: Moment) -> Result<()> {
     let (log, messages) = fixture.log()?;
     stream::restore(&log, &messages)?;
-    let node = Node::start(&log.cluster, "late", &["--log-mib", &log.log_mib.to_string()])?;
+    let node = Node::start(&log.cluster, "late", &fixture.with_key(&["--log-mib", &log.log_mib.to_string()]))?;
     node.await_ready()?;
-    fixture.compare(node.url())?;
+    fixture.verify("log", node.url(), moment)?;
     node.leave()?;
     stream::remove(&log.cluster)
 }
 
 /// An application whose key-value store is there when its platform starts.
-pub fn spin(fixture: &Fixture) -> Result<()> {
-    let (state, pairs) = (StateFolder::new()?, fixture.spin()?);
+pub fn spin(fixture: &Fixture, moment: Moment) -> Result<()> {
+    let (state, pairs) = (StateFolder::new()?, fixture.pairs("spin.jsonl")?);
     let first = pairs.first().context("an empty store")?;
-    let cluster = first.key.split('/').nth(1).with_context(|| format!("no cluster in {}", first.key))?.to_owned();
+    let cluster =
+        first.key.split([':', '/']).nth(1).with_context(|| format!("no cluster in {}", first.key))?.to_owned();
     let shelf = Shelf::in_folder(&state.state())?;
     for pair in pairs {
         shelf.set(&pair.key, pair.value)?;
     }
-    let application = Application::start(Platform::Ours, &cluster, &state, &[])?;
+    let variables: Vec<(&str, &str)> = fixture.key().map(|key| ("cluster_keys", key)).into_iter().collect();
+    let application = Application::start(Platform::Ours, &cluster, &state, &variables)?;
     application.await_filled()?;
-    fixture.compare(application.url())
+    fixture.verify("spin", application.url(), moment)
 }

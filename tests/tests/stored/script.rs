@@ -1,0 +1,114 @@
+//! The steps in a fixture's `ops.jsonl` and `checks.jsonl`, and a client that sends them.
+
+use anyhow::{Context, Result, ensure};
+use dayfly_conformance::http::Answer;
+use dayfly_tests::client::Client;
+use dayfly_tests::patience::await_that;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+/// One line of `ops.jsonl`.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(untagged)]
+pub enum Step {
+    /// Any HTTP request.
+    Request(Call),
+    /// Something that happens to the server between requests.
+    Event {
+        /// What happens.
+        then: Event,
+    },
+    /// The last request. It gets no reply from the broker, and the server is killed meanwhile.
+    Kill {
+        /// The request.
+        killed_during: Call,
+    },
+    /// One operation, sent alone in a batch.
+    Operation(Value),
+}
+
+/// Something that happens to the server between requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Event {
+    /// Enough time passes for the next write to use a new writer id.
+    NextWriter,
+    /// Enough time passes for old writers to be folded and retired.
+    Fold,
+    /// The server shuts down gracefully and starts again.
+    Restart,
+}
+
+/// An HTTP request and its expected response.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Call {
+    /// Method and target, as in `GET /v1/status`.
+    pub request: String,
+    /// The JSON body, if any.
+    pub body: Option<Value>,
+    /// The `idempotency-key` header, if any.
+    pub idempotency_key: Option<String>,
+    /// Members that the response must have; `null` stands for an absent one. Without `error`, the
+    /// status must be 2xx.
+    #[serde(default)]
+    pub expect: serde_json::Map<String, Value>,
+    /// Restricts a check to the time before or after the fixture's distant deadline.
+    pub after_deadline: Option<bool>,
+    /// A store that a check does not apply to, as in `spin`.
+    pub except: Option<String>,
+}
+
+impl Call {
+    /// A batch of one operation.
+    pub fn batch(operation: &Value) -> Self {
+        Self { request: "POST /v1/batch".to_owned(), body: Some(json!([operation])), ..Self::default() }
+    }
+}
+
+/// A client that reads its own writes, whichever replica serves it.
+#[derive(Clone, Debug)]
+pub struct Session {
+    url: String,
+    token: Option<String>,
+}
+
+impl Session {
+    /// A new session with the server at `url`.
+    pub fn new(url: &str) -> Self {
+        Self { url: url.to_owned(), token: None }
+    }
+
+    /// Sends a request, repeats it while the response is `not_yet`, and checks the response.
+    pub fn check(&mut self, call: &Call) -> Result<()> {
+        let mut last: Option<Answer> = None;
+        await_that(&call.request, || {
+            let response = last.insert(self.send(call)?);
+            Ok(response.status != 503 || response.code()? != "not_yet")
+        })?;
+        let response = last.context("no request was sent")?;
+        let mut body = if response.body.is_empty() { Value::Null } else { response.json()? };
+        let problem = format!("{call:?} returned {} {body}", response.status);
+        if let Some(error) = body.get_mut("error").and_then(Value::as_object_mut) {
+            error.remove("message");
+        }
+        ensure!(response.status < 300 || call.expect.contains_key("error"), problem);
+        ensure!(call.expect.iter().all(|(name, expected)| body[name] == *expected), problem);
+        Ok(())
+    }
+
+    /// Sends a request once.
+    pub fn send(&mut self, call: &Call) -> Result<Answer> {
+        let (method, target) = call.request.split_once(' ').context("a request is a method and a target")?;
+        let token = &self.token;
+        let headers = [("dayfly-context", token), ("dayfly-after", token), ("idempotency-key", &call.idempotency_key)];
+        let headers: Vec<(String, Vec<u8>)> =
+            headers.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value.clone()?.into()))).collect();
+        let body = call.body.as_ref().map(Value::to_string).unwrap_or_default();
+        let response = Client::new(&self.url)?.send(method, target, &headers, body.as_bytes())?;
+        if let Some(token) = response.header("dayfly-context") {
+            self.token = Some(token.to_owned());
+        }
+        Ok(response)
+    }
+}
