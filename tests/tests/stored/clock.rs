@@ -16,7 +16,7 @@ use crate::fixture::Manifest;
 
 /// Path of libfaketime, set by xtask.
 const FAKETIME_VARIABLE: &str = "DAYFLY_TEST_FAKETIME";
-/// Tells the rerun test program which [`Moment`] its clock shows.
+/// Names the [`Moment`] that the clock of the rerun test program shows.
 const MOMENT_VARIABLE: &str = "DAYFLY_TEST_MOMENT";
 
 const HOUR_MS: u64 = 3_600_000;

@@ -32,7 +32,7 @@ pub struct Fixture {
     pub manifest: Option<Manifest>,
     /// Whether this is the variant that is encrypted with the manifest's cluster key.
     pub is_sealed: bool,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 /// The times and the key that are needed to open a fixture.
@@ -134,10 +134,10 @@ impl Fixture {
 
     /// The plain variant of the fixture with this name, which need not exist yet.
     pub fn named(name: &str) -> Result<Self> {
-        let folder = place().join(name);
-        let path = folder.join(MANIFEST);
+        let directory = place().join(name);
+        let path = directory.join(MANIFEST);
         let manifest = if path.exists() { read_lines(&path)?.pop() } else { None };
-        Ok(Self { name: name.to_owned(), manifest, is_sealed: false, folder })
+        Ok(Self { name: name.to_owned(), manifest, is_sealed: false, directory })
     }
 
     /// The plain variant, and the sealed one if the release could seal.
@@ -168,7 +168,7 @@ impl Fixture {
 
     /// The path of a file that both variants share.
     pub fn path(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+        self.directory.join(name)
     }
 
     /// The path of one of this variant's stores.
@@ -281,7 +281,7 @@ pub fn write_lines(path: &Path, lines: impl IntoIterator<Item = Result<Value, se
     fs::write(path, text).with_context(|| path.display().to_string())
 }
 
-/// Copies a folder with all that is in it.
+/// Copies a directory with all that is in it.
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to).with_context(|| to.display().to_string())?;
     for entry in fs::read_dir(from).with_context(|| from.display().to_string())? {

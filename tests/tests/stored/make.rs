@@ -1,4 +1,4 @@
-//! Writes a fixture: runs its `ops.jsonl` against each kind of store and saves what is left.
+//! Writes a fixture: runs its `ops.jsonl` against each kind of store and saves the result.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -44,7 +44,7 @@ const BEFORE_KILL: Duration = Duration::from_secs(3);
 /// After this long without a request, a Spin instance has saved its state and stopped.
 const IDLE: Duration = Duration::from_secs(4);
 
-/// Prepares the fixture `NAME` from the scripts of `LIKE`, and returns its plain and sealed variant.
+/// Prepares the fixture `NAME` from the scripts of `LIKE`, and returns both of its variants.
 pub fn fixtures(names: &str) -> Result<Vec<Fixture>> {
     let (name, like) = names.split_once(':').context("expected NAME:LIKE")?;
     let (fixture, like) = (Fixture::named(name)?, Fixture::named(like)?);
@@ -64,8 +64,8 @@ pub fn fixtures(names: &str) -> Result<Vec<Fixture>> {
 fn directory(fixture: &Fixture) -> Result<()> {
     // Outside the checkout until it is complete.
     let state = StateFolder::new()?;
-    let (folder, cluster) = (state.state(), fixture.cluster("data"));
-    let data = folder.to_str().context("the temporary directory is not UTF-8")?;
+    let (directory, cluster) = (state.state(), fixture.cluster("data"));
+    let data = directory.to_str().context("the temporary directory is not UTF-8")?;
     let proxy = BrokerProxy::start()?;
     let arguments = up_arguments(fixture, &proxy, &cluster, data);
     let (early, late) = phases(fixture)?;
@@ -75,7 +75,7 @@ fn directory(fixture: &Fixture) -> Result<()> {
     let program = Program::up(&arguments)?;
     run(&late, program.url(), &proxy)?;
     drop(program);
-    copy(&folder, &fixture.stored("data"))
+    copy(&directory, &fixture.stored("data"))
 }
 
 fn bucket(fixture: &Fixture) -> Result<()> {

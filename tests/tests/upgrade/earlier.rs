@@ -79,8 +79,8 @@ impl Earlier {
         Ok(pins.earlier.into_iter().find(|pin| pin.commit == self.commit))
     }
 
-    /// Whether it has TTLs, idempotency keys, folding, views and triggers. Triggers came last, so the
-    /// first call, which must be made outside of Tokio, starts a replica and lists them.
+    /// Whether it has TTLs, idempotency keys, folding, views and triggers. Triggers came last, so
+    /// the first call, which must be made outside of Tokio, starts a replica and lists them.
     pub fn has_all_features(&self) -> Result<bool> {
         if let Some(known) = self.has_all_features.get() {
             return Ok(*known);
