@@ -324,10 +324,18 @@ impl Scenario<'_> {
                 if now + self.limits.skew_ms < deadline {
                     awake.iter().map(must).filter(|known| known.has(number)).for_each(|known| event.met |= known);
                 }
-                item.has_weak_rules |= self.is_mixed && deadline <= now + self.limits.skew_ms;
             }
         }
+        self.weaken_expired_items();
         Ok(())
+    }
+
+    /// Exempts the items whose deadline passes while an older version is a member.
+    pub fn weaken_expired_items(&mut self) {
+        let latest_clock = self.cluster.now + self.limits.skew_ms;
+        for item in self.items.iter_mut().filter(|_| self.is_mixed) {
+            item.has_weak_rules |= item.ttls.any(|ttl| item.deadline(ttl) <= latest_clock);
+        }
     }
 
     /// Ends all faults, waits until the replicas have converged, and checks each of them.

@@ -203,6 +203,8 @@ impl<'m> Scenario<'m> {
             self.pass(pause_ms)?;
             self.converge()?;
         }
+        self.retry_after_folding()?;
+        self.converge()?;
         self.check_triggers(self.anchor, true)
     }
 

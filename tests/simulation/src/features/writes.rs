@@ -231,6 +231,17 @@ impl Scenario<'_> {
         self.retry(node, request)
     }
 
+    /// Retries a sample of all requests at a replica that has none of their idempotency keys yet.
+    pub fn retry_after_folding(&mut self) -> Result<()> {
+        let node = self.start_replica(None)?;
+        for request in 0..self.requests.len() {
+            if self.requests[request].is_retryable && self.rng.below(8) == 0 {
+                self.retry(node, request)?;
+            }
+        }
+        Ok(())
+    }
+
     fn retry(&mut self, node: NodeId, request: usize) -> Result<()> {
         let operations = &self.requests[request].operations;
         let (item, attempts) = self.attempts_of(request);
@@ -288,6 +299,7 @@ impl Scenario<'_> {
             self.held.push(Attempt { node, request, lease: Some(lease.into()), asked });
             return Ok(());
         }
+        self.weaken_expired_items();
         let (item, attempts) = self.attempts_of(request);
         let is_known = !(attempts & self.members[node.0].known[item].must).is_empty();
         let code = body["error"]["code"].as_str().unwrap_or_default();
@@ -301,7 +313,7 @@ impl Scenario<'_> {
             200 | 204 if is_known => {}
             200 | 204 => operations.iter().for_each(|operation| self.record(node, request, operation)),
             503 if code == "not_yet" || code == "no_rights" => {}
-            _ => self.check_rejection(node, request, code, is_known),
+            _ => self.check_rejection(node, request, code, is_known)?,
         }
         self.check_deadline_is_ahead(node, operations[0].key, &body);
         operations.iter().try_for_each(|operation| self.read_key(node, operation.key))
@@ -414,7 +426,12 @@ impl Scenario<'_> {
         }
     }
 
-    fn check_rejection(&mut self, node: NodeId, request: usize, code: &str, is_known: bool) {
+    fn check_rejection(&mut self, node: NodeId, request: usize, code: &str, is_known: bool) -> Result<()> {
+        // The rights of decrements whose outcome the replica has not received cannot be sold.
+        let mut locked = 0;
+        for key in self.requests[request].operations.iter().map(|it| it.key).collect::<Vec<usize>>() {
+            locked += self.get(node, &self.keys[key].path(), "")?["locked"].as_i64().unwrap_or(0);
+        }
         let ClientRequest { operations, observation, .. } = &self.requests[request];
         let may_cause = |operation: &Operation| {
             let judge = self.judge(node, operation.items[0]);
@@ -423,7 +440,7 @@ impl Scenario<'_> {
             operation.value.is_some_and(|value| match code {
                 "already_set" => leaf == DataType::IVar && (is_uncertain || !fates.possible.is_empty()),
                 "insufficient" => {
-                    leaf == DataType::BCounter && (is_uncertain || *judge.sum_range(&fates).start() < -value)
+                    leaf == DataType::BCounter && (is_uncertain || judge.sum_range(&fates).start() - locked < -value)
                 }
                 _ => false,
             })
@@ -456,6 +473,7 @@ impl Scenario<'_> {
         if let Some(rule) = rule {
             self.violate(rule, Some(key), &format!("r{} rejects request {request} with {code}", node.0));
         }
+        Ok(())
     }
 
     /// Sends a different request with the idempotency key of one that the replica has applied.
