@@ -1,14 +1,21 @@
 //! Replicas as processes of their own, which share nothing but a real RabbitMQ, and what happens to such processes: frozen by
 //! SIGSTOP, killed by SIGKILL, with inboxes that overflow and a broker that keeps a log.
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::Answer;
-use dayfly_tests::control::queues;
+use dayfly_tests::control::{control, queues};
 use dayfly_tests::node::{Node, broker_url, fresh_cluster, settle};
+use dayfly_tests::patience::await_that;
+use dayfly_tests::process::program_file;
 use dayfly_tests::throttle::throttle;
+use lapin::options::QueueDeclareOptions;
+use lapin::types::{AMQPValue, FieldTable};
+use lapin::uri::AMQPUri;
+use lapin::{Connection, ConnectionProperties};
 use serde_json::Value;
 
 /// How long things may take to settle on a busy machine.
@@ -348,4 +355,64 @@ fn no_queue_of_a_dead_replica_outlives_its_expiry() {
         }
         nodes.into_iter().try_for_each(Node::leave)
     });
+}
+
+#[test]
+fn quorum_queues_keep_confirmed_writes_when_the_writer_and_the_combiner_are_killed() -> Result<()> {
+    let cluster = fresh_cluster("quorum");
+    // The first consumer of the combiner queue is the active one.
+    let mut nodes = start(&cluster, 3, &["--queue-type", "quorum", "--combine-above", "0"])?;
+    let (combiner, writer, survivor) = (nodes.remove(0), nodes.remove(0), nodes.remove(0));
+    write(&writer, "/v1/data/gcounter/k", r#"{"increment":1}"#)?;
+    settle(&[&combiner, &writer, &survivor], PATIENCE)?;
+    combiner.freeze()?;
+    (0..5).try_for_each(|_| write(&writer, "/v1/data/gcounter/k", r#"{"increment":1}"#))?;
+    writer.kill()?;
+    combiner.kill()?;
+    await_that("the survivor has all writes", || Ok(read(&survivor, "/v1/data/gcounter/k")? == 6))?;
+    survivor.leave()
+}
+
+#[test]
+fn the_doctors_advice_fixes_a_quorum_queue_with_a_finite_delivery_limit() -> Result<()> {
+    let cluster = fresh_cluster("quorum");
+    let queue = format!("dayfly.{cluster}.anyone");
+    let check = |text: &str| -> Result<Value> {
+        let mut doctor = Command::new(program_file()?);
+        doctor.args(["doctor", "--json", "--broker", &broker_url()?, "--cluster", &cluster, "--queue-type", "quorum"]);
+        let report: Value = serde_json::from_slice(&doctor.output()?.stdout)?;
+        let mut checks = report["checks"].as_array().into_iter().flatten();
+        let found = checks.find(|check| check["what"].as_str().is_some_and(|what| what.starts_with(text)));
+        found.cloned().with_context(|| format!("no {text:?} in {report}"))
+    };
+    let is_version_3 = check("version ")?["what"].as_str().is_some_and(|what| what.starts_with("version 3."));
+    declare_anyone_queue(&queue, is_version_3.then_some(-1))?;
+    let nodes = start(&cluster, 1, &["--queue-type", "quorum"])?;
+
+    let flagged = check(&queue)?;
+    ensure!(flagged["verdict"] == if is_version_3 { "fail" } else { "warn" }, "{flagged}");
+    let command = flagged["advice"].as_str().and_then(|advice| advice.split('`').nth(1)?.strip_prefix("rabbitmqctl "));
+    control(&command.with_context(|| format!("no command in {flagged}"))?.split(' ').collect::<Vec<_>>())?;
+    await_that("the replica declares the queue again", || Ok(queues()?.contains(&queue)))?;
+    let fixed = check(&queue)?;
+    ensure!(fixed["verdict"] == "ok", "{fixed}");
+    nodes.into_iter().try_for_each(Node::leave)
+}
+
+/// Declares a cluster's `anyone` queue as a quorum queue with this delivery limit.
+fn declare_anyone_queue(name: &str, delivery_limit: Option<i64>) -> Result<()> {
+    let mut arguments = FieldTable::default();
+    arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
+    arguments.insert("x-max-length-bytes".into(), AMQPValue::LongLongInt(4 << 20));
+    arguments.insert("x-overflow".into(), AMQPValue::LongString("reject-publish".into()));
+    if let Some(limit) = delivery_limit {
+        arguments.insert("x-delivery-limit".into(), AMQPValue::LongLongInt(limit));
+    }
+    let uri = AMQPUri { vhost: "/".to_owned(), ..broker_url()?.parse().map_err(anyhow::Error::msg)? };
+    dayfly_tests::function::tokio().block_on(async {
+        let connection = Connection::connect_uri(uri, ConnectionProperties::default()).await?;
+        let durable = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
+        connection.create_channel().await?.queue_declare(name.into(), durable, arguments).await?;
+        Ok(())
+    })
 }

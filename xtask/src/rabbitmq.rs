@@ -95,9 +95,9 @@ impl Nodes {
     }
 
     /// Starts a broker of three nodes from this installation, on free ports, in an empty directory.
-    pub fn start_from(installation: Installation, folder: &Path) -> Result<Self> {
+    pub fn start_from(installation: Installation, directory: &Path) -> Result<Self> {
         let ports = (0..NODES).map(|_| free_port()).collect::<io::Result<Vec<_>>>()?;
-        Self::start(installation, folder, &ports)
+        Self::start(installation, directory, &ports)
     }
 
     fn start(installation: Installation, folder: &Path, ports: &[u16]) -> Result<Self> {
@@ -170,8 +170,8 @@ impl RabbitMq {
     }
 
     /// Starts one from this installation, on a free port, in an empty directory.
-    pub fn start_from(installation: Installation, folder: &Path) -> Result<Self> {
-        Ok(Nodes::start(installation, folder, &[free_port()?])?.0.remove(0))
+    pub fn start_from(installation: Installation, directory: &Path) -> Result<Self> {
+        Ok(Nodes::start(installation, directory, &[free_port()?])?.0.remove(0))
     }
 
     /// Has it live as long as what this command runs, by which this process may be replaced: that keeps open what the

@@ -18,6 +18,7 @@
 
 mod birth;
 mod bounds;
+mod delivery_limit;
 mod ledger;
 mod log_mark;
 mod names;
@@ -31,13 +32,14 @@ mod url;
 
 pub use birth::{Birth, TAKE_OVER, TAKE_OVER_BODY, TAKE_OVER_MAX, TAKE_OVER_TTL_MS};
 pub use bounds::{Bounds, QueueType};
+pub use delivery_limit::DeliveryLimit;
 pub use ledger::{Ack, Ledger};
 pub use log_mark::{LOG_MARK, LOG_MARK_BODY, LOG_START, LogMark, Logged};
 pub use names::Names;
 pub use prefetch::{ANYONE_PREFETCH, LOG_PREFETCH, PREFETCH};
 pub use publication::{Publication, Route, Verdict};
 pub use queue::{Argument, Arguments, Queue};
-pub use refusal::{Hints, Refusal, is_of_no_queue, is_of_node_down, is_of_other_type};
+pub use refusal::{Hints, Refusal, existing_number, is_of_no_queue, is_of_node_down, is_of_other_type};
 pub use secret::Secret;
 pub use source::Source;
 pub use url::{has_bare_separator, masked};

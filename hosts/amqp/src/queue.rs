@@ -1,6 +1,6 @@
 //! The queues, and how each is declared.
 
-use crate::{Birth, Bounds, Names, QueueType};
+use crate::{Birth, Bounds, DeliveryLimit, Names, QueueType};
 
 /// The value of an argument of a queue or a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,20 +89,32 @@ impl Queue {
         Self { name: names.inbox(name), arguments, queue_type: Some(bounds.queue_type), hears_everyone: true }
     }
 
-    /// The arguments to declare it with: first as it is to be, and then, each time that the broker [refuses that because of
-    /// another type](crate::is_of_other_type), as it may have been made. So a queue that exists keeps its type.
-    pub fn ways(&self) -> Vec<Arguments> {
-        let (classic, quorum) =
-            (("x-queue-type", Argument::Word("classic")), ("x-queue-type", Argument::Word("quorum")));
-        // Otherwise the broker may drop what was delivered 20 times, as to replicas that were killed over it.
-        let unlimited = vec![quorum, ("x-delivery-limit", Argument::NoLimit)];
-        let types = match self.queue_type {
-            None => vec![Vec::new()],
-            // Without a type it is what the broker's vhost makes of it; replicas of earlier versions declare it so.
-            Some(QueueType::Classic) => vec![vec![classic], Vec::new(), unlimited, vec![quorum]],
-            Some(QueueType::Quorum) => vec![unlimited, vec![quorum], Vec::new(), vec![classic]],
-        };
-        types.into_iter().map(|of_type| [&self.arguments[..], &of_type].concat()).collect()
+    /// Returns the argument lists to try in order. The first one creates the queue as configured.
+    /// The others match a queue that already exists with another type or delivery limit, and are
+    /// tried while the broker [rejects the declaration for that reason](crate::is_of_other_type).
+    ///
+    /// `unlimited` is [`DeliveryLimit::unlimited_on`] the broker.
+    pub fn ways(&self, unlimited: DeliveryLimit) -> Vec<Arguments> {
+        let classic = [&self.arguments[..], &[("x-queue-type", Argument::Word("classic"))]].concat();
+        // Earlier versions declared no type, which selects the vhost's default.
+        let untyped = self.arguments.clone();
+        let (quorum, limited) = (self.quorum_arguments(unlimited), self.quorum_arguments(unlimited.other()));
+        match self.queue_type {
+            None => vec![untyped],
+            Some(QueueType::Classic) => vec![classic, untyped, quorum, limited],
+            Some(QueueType::Quorum) => vec![quorum, limited, untyped, classic],
+        }
+    }
+
+    /// Returns the arguments that declare it as a quorum queue with this delivery limit.
+    pub fn quorum_arguments(&self, limit: DeliveryLimit) -> Arguments {
+        let mut arguments = self.arguments.clone();
+        arguments.push(("x-queue-type", Argument::Word("quorum")));
+        match limit {
+            DeliveryLimit::Unset => {}
+            DeliveryLimit::MinusOne => arguments.push(("x-delivery-limit", Argument::NoLimit)),
+        }
+        arguments
     }
 
     /// What an inbox is consumed with: the later born of two consumers has all of it.
@@ -135,7 +147,7 @@ mod tests {
         let names = Names::new("c").expect("it is a name");
         for (queue_type, first) in [(QueueType::Classic, "classic"), (QueueType::Quorum, "quorum")] {
             let inbox = Queue::inbox(&names, "a", &Bounds { queue_type, ..Bounds::default() }, 9);
-            let ways = inbox.ways();
+            let ways = inbox.ways(DeliveryLimit::MinusOne);
             assert!(ways[0].contains(&("x-queue-type", Argument::Word(first))), "{ways:?}");
             let is_unlimited = ways[0].contains(&("x-delivery-limit", Argument::NoLimit));
             assert_eq!(is_unlimited, queue_type == QueueType::Quorum, "RabbitMQ 4 has a limit by default: {ways:?}");
@@ -144,7 +156,17 @@ mod tests {
             assert!((1..ways.len()).all(|at| !ways[..at].contains(&ways[at])), "{ways:?}");
         }
         let log = Queue::shared(&names, &Bounds { log_bytes: 1, ..Bounds::default() }).pop().expect("there are some");
-        assert_eq!(log.ways(), [log.arguments]);
+        assert_eq!(log.ways(DeliveryLimit::MinusOne), [log.arguments]);
+    }
+
+    #[test]
+    fn the_broker_version_changes_only_the_order_of_declarations() {
+        let names = Names::new("c").expect("the name is valid");
+        let inbox = Queue::inbox(&names, "a", &Bounds { queue_type: QueueType::Quorum, ..Bounds::default() }, 9);
+        let mut ways = inbox.ways(DeliveryLimit::Unset);
+        assert!(ways[0].iter().all(|(name, _)| *name != "x-delivery-limit"), "{ways:?}");
+        ways.swap(0, 1);
+        assert_eq!(ways, inbox.ways(DeliveryLimit::MinusOne));
     }
 
     #[test]

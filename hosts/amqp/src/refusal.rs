@@ -40,6 +40,15 @@ pub fn is_of_other_type(code: u16, said: &str) -> bool {
     code == code::PRECONDITION_FAILED && (differs("x-queue-type") || differs("x-delivery-limit"))
 }
 
+/// If the broker rejected a declaration because the queue exists with another number for an
+/// argument, returns that argument's name and the queue's value.
+pub fn existing_number(code: u16, text: &str) -> Option<(&str, u64)> {
+    let (argument, rest) = text.split_once("inequivalent arg '")?.1.split_once('\'')?;
+    // The broker truncates long texts, so the closing quote is required.
+    let (number, _) = rest.rsplit_once("but current is ")?.1.split_once('\'')?.1.split_once('\'')?;
+    (code == code::PRECONDITION_FAILED).then_some((argument, number.parse().ok()?))
+}
+
 /// Whether this is about the bounds of a cluster's log.
 fn is_of_other_size(said: &str) -> bool {
     said.contains("x-max-length-bytes") && said.contains(".log'")
@@ -199,6 +208,22 @@ mod tests {
         }
         assert!(!is_of_node_down(404, "NOT_FOUND - no queue 'q' in vhost '/'"));
         assert!(!is_of_node_down(404, "NOT_FOUND - no exchange 'e' in vhost '/'"));
+    }
+
+    #[test]
+    fn the_existing_value_is_read_from_a_rejected_declaration() {
+        for (current, expected) in [
+            ("'7200000'", Some(("x-expires", 7_200_000))),
+            ("the value '7' of type 'long'", Some(("x-expires", 7))),
+            ("none", None),
+            ("'72...", None),
+        ] {
+            let text = format!(
+                "PRECONDITION_FAILED - inequivalent arg 'x-expires' for queue 'q' in vhost '/': received '1' but \
+                 current is {current}"
+            );
+            assert_eq!(existing_number(406, &text), expected, "{text}");
+        }
     }
 
     #[test]

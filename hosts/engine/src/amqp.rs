@@ -34,8 +34,8 @@ use tokio::time::timeout;
 use crate::broker::{Attachment, BoxFuture, Broker, BrokerError, Link, LogReader};
 
 pub use config::AmqpConfig;
-pub use dayfly_amqp::{QueueType, masked};
-pub use doctor::{Flaw, Found, Inspection, Permission, Purged, inspect, purge};
+pub use dayfly_amqp::{DeliveryLimit, QueueType, masked};
+pub use doctor::{Flaw, Found, Inspection, Permission, Purged, inspect, inspect_with_inboxes, purge};
 use pool::{Endpoint, Pool, Seat};
 use refusal::Refused;
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use dayfly_commands::{Table, text};
-use dayfly_engine::amqp::{self, Flaw, Found, Inspection, Permission};
+use dayfly_engine::amqp::{self, DeliveryLimit, Flaw, Found, Inspection, Permission};
 use dayfly_engine::{AmqpConfig, BrokerError};
 use serde_json::json;
 
@@ -19,7 +19,9 @@ with --log also with a stream. It changes nothing of the cluster's.
 Each line begins with:
   ok    as it should be
   warn  a cluster runs; read what follows
-  fail  no cluster runs, or none with --log
+  fail  no cluster runs, or none with --log, or the broker drops confirmed writes
+
+AMQP cannot list queues, so inboxes are checked only for the replicas that --inbox names.
 
 Examples:
   dayfly doctor --broker amqp://me:secret@broker.example/
@@ -33,6 +35,10 @@ Exit codes: 0 nothing fails, 1 something fails, 2 wrong usage";
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct DoctorArgs {
+    /// Also check the inbox of the replica with this name; may be given several times
+    #[arg(long, value_name = "NAME")]
+    inbox: Vec<String>,
+
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -90,7 +96,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let values = Values::of(&args.given)?;
     let config = replica::bounded(&values, replica::amqp_needed(&values)?);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let mut checks = match runtime.block_on(amqp::inspect(&config)) {
+    let mut checks = match runtime.block_on(amqp::inspect_with_inboxes(&config, &args.inbox)) {
         Ok(inspection) => {
             let mut checks = vec![ok(format!("{} answers as {}", masked(&config.url), inspection.product))];
             checks.extend(examine(&inspection, &config));
@@ -217,6 +223,7 @@ fn leftover(found: &Found, cluster: &str) -> Check {
             );
             return warn(format!("{name} exists as a queue of another type, and keeps it"), &advice);
         }
+        Some(Flaw::DeliveryLimit(limit)) => return finite_delivery_limit(found, *limit),
         None => {}
     }
     let (Some(messages), Some(consumers)) = (found.messages, found.consumers) else {
@@ -236,6 +243,33 @@ fn leftover(found: &Found, cluster: &str) -> Check {
         return warn(what, "the replicas do not keep up: more of them, or a longer --burst-ms");
     }
     ok(what)
+}
+
+/// Reports a quorum queue that drops redelivered messages.
+fn finite_delivery_limit(found: &Found, limit: DeliveryLimit) -> Check {
+    let (queue, messages) = (&found.name, found.messages.unwrap_or(0));
+    let fix = format!(
+        "while the replicas are running and the queue is empty, run `rabbitmqctl delete_queue {queue}` (with \
+         -p VHOST unless it is /); they declare it again. Do the same for their inboxes: check them with --inbox NAME, \
+         or list them with `rabbitmqctl list_queues name arguments`"
+    );
+    match limit {
+        DeliveryLimit::MinusOne => fail(
+            format!(
+                "{queue} ({messages} messages) has x-delivery-limit -1, so RabbitMQ 3 drops a message instead of \
+                 redelivering it: confirmed writes can be lost"
+            ),
+            &format!("upgrade every replica to this version. Then, {fix}"),
+        ),
+        // Only a warning: a policy may have lifted the limit, and AMQP does not show policies.
+        DeliveryLimit::Unset => warn(
+            format!(
+                "{queue} ({messages} messages) has no x-delivery-limit, so RabbitMQ 4 drops a message after 20 \
+                 redeliveries unless a policy sets another limit"
+            ),
+            &fix,
+        ),
+    }
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 
 use amq_protocol::protocol::{AMQPClass, connection};
-use dayfly_amqp::{Ledger, Refusal};
+use dayfly_amqp::{DeliveryLimit, Ledger, Refusal};
 
 pub use address::Address;
 use consuming::Anyone;
@@ -92,6 +92,8 @@ pub struct Session {
     asked: [VecDeque<Request>; CHANNELS],
     /// Queues that exist as another type than they were to be, and which of [`dayfly_amqp::Queue::ways`] they are declared in.
     ways: BTreeMap<String, usize>,
+    /// The delivery limit that means "unlimited" on this broker; known once it has greeted.
+    unlimited: DeliveryLimit,
     /// The log did not exist, and the host has not been told.
     log_was_absent: bool,
     /// Per channel, from the first: the message that is on its way.
@@ -130,6 +132,7 @@ impl Session {
             pulse: Pulse::new(now_ms),
             asked: Default::default(),
             ways: BTreeMap::new(),
+            unlimited: DeliveryLimit::default(),
             log_was_absent: false,
             contents: Default::default(),
             outbox: Outbox::new(),

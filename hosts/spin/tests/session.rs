@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use dayfly_amqp::{Birth, Bounds, Names, Route, Source};
+use dayfly_amqp::{Birth, Bounds, Names, QueueType, Route, Source};
 use dayfly_spin::session::{Address, Delivery, Frame, Opening, Session, SessionEvent, Verdict};
 
 /// Long enough for anything that is awaited, on a machine that does other things too.
@@ -473,4 +473,22 @@ fn a_queue_that_is_deleted_breaks_the_session() {
     let mut a = Peer::of(&opening);
     assert_eq!(a.publish(Route::Everyone, b"again"), Verdict::Confirmed);
     assert_eq!(a.bodies(1), [b"again"]);
+}
+
+#[test]
+fn quorum_queues_redeliver_without_limit() {
+    let bounds = Bounds { queue_type: QueueType::Quorum, ..Bounds::default() };
+    let opening = Opening { bounds, ..opening("quorum") };
+    let mut peer = Peer::of(&opening);
+    let frames = vec![(Route::Everyone, b"inbox".to_vec()), (Route::Combiner, b"combiner".to_vec())];
+    assert_eq!(peer.publish_all(frames), [Verdict::Confirmed; 2]);
+    // More than the default limit of RabbitMQ 4, which is 20.
+    for _ in 0..25 {
+        let mut bodies = [peer.delivered().body, peer.delivered().body];
+        bodies.sort();
+        assert_eq!(bodies, [&b"combiner"[..], b"inbox"]);
+        // Closing the socket requeues both.
+        drop(peer);
+        peer = Peer::of(&opening);
+    }
 }

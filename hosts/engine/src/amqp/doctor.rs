@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dayfly_amqp::{Argument, Names, Queue, Refusal};
+use dayfly_amqp::{Argument, Arguments, DeliveryLimit, Names, Queue, Refusal};
 use futures_util::StreamExt;
 use lapin::options::{
     BasicConsumeOptions, BasicPublishOptions, ConfirmSelectOptions, ExchangeDeclareOptions, ExchangeDeleteOptions,
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::AmqpConfig;
 use super::greeting;
 use super::pool::{Alarm, Endpoint, until_blocked};
-use super::refusal::{Refused, is_of_node_down, is_of_other_type, plain};
+use super::refusal::{Refused, existing_number, is_of_node_down, is_of_other_type, plain};
 use super::topology::{ask_for, bind, declare, look_at, table};
 use crate::broker::BrokerError;
 
@@ -37,6 +37,7 @@ pub struct Inspection {
     /// The heartbeat agreed on, in seconds; 0: none.
     pub heartbeat_s: u16,
     /// What the cluster has there: its exchange, `anyone`, `combiner`, the log. Absent ones are made by the first replica.
+    /// The requested inboxes follow.
     pub found: Vec<Found>,
     /// What a replica does, and whether this user may.
     pub permissions: Vec<Permission>,
@@ -64,6 +65,9 @@ pub enum Flaw {
     Down(String),
     /// It is of another type than the configuration asks for, and works.
     OtherType,
+    /// It is a quorum queue whose delivery limit, given here, is finite on this broker version, so
+    /// it can drop confirmed writes.
+    DeliveryLimit(DeliveryLimit),
 }
 
 /// Something that a replica has to be able to do.
@@ -88,6 +92,14 @@ pub struct Purged {
 /// # Errors
 /// There is no connection. What does not work over one stands in the [`Inspection`].
 pub async fn inspect(config: &AmqpConfig) -> Result<Inspection, BrokerError> {
+    inspect_with_inboxes(config, &[]).await
+}
+
+/// Like [`inspect`], but also checks the inboxes of the named replicas. AMQP cannot list queues.
+///
+/// # Errors
+/// As for [`inspect`].
+pub async fn inspect_with_inboxes(config: &AmqpConfig, replicas: &[String]) -> Result<Inspection, BrokerError> {
     let endpoint = Endpoint::new(config)?;
     let greeting = greeting::read(&endpoint).await?;
     let connection = endpoint.connect().await?;
@@ -99,12 +111,15 @@ pub async fn inspect(config: &AmqpConfig) -> Result<Inspection, BrokerError> {
         for queue in [&names.anyone, &names.combiner, &names.log] {
             found.push(queue_as_found(&connection, queue).await?);
         }
-        for queue in Queue::shared(names, &config.bounds()) {
-            let same = found.iter_mut().find(|found| found.name == queue.name && found.exists && found.flaw.is_none());
-            if let Some(found) = same
-                && exists_otherwise(&connection, &queue).await?
-            {
-                found.flaw = Some(Flaw::OtherType);
+        let mut queues = Queue::shared(names, &config.bounds());
+        for replica in replicas {
+            let inbox = Queue::inbox(names, replica, &config.bounds(), TEMPORARY_MS);
+            found.push(queue_as_found(&connection, &inbox.name).await?);
+            queues.push(inbox);
+        }
+        for found in found.iter_mut().filter(|found| found.exists && found.flaw.is_none()) {
+            if let Some(queue) = queues.iter().find(|queue| queue.name == found.name) {
+                found.flaw = flaw_of(&connection, queue, greeting.unlimited()).await?;
             }
         }
         Ok((found, permissions(&connection, names, config.log_bytes > 0).await?))
@@ -202,12 +217,44 @@ async fn exchange(connection: &Connection, name: &str) -> Result<Found, BrokerEr
     Ok(Found { name: name.to_owned(), exists, messages: None, consumers: None, flaw: None })
 }
 
-/// Whether a queue exists as one of another type.
-async fn exists_otherwise(connection: &Connection, queue: &Queue) -> Result<bool, BrokerError> {
-    let ask = async |channel: &Channel| ask_for(channel, &queue.name, table(&queue.ways()[0])).await;
-    let declared = over(connection, ask).await?;
-    // Who may not declare is told that by what is tried, and what else differs by the replica that starts.
-    Ok(declared.is_err_and(|error| is_of_other_type(&error)))
+/// Checks the type and the delivery limit of an existing queue. AMQP cannot read a queue's
+/// arguments, so this redeclares the queue, which succeeds only if they match.
+async fn flaw_of(
+    connection: &Connection,
+    queue: &Queue,
+    unlimited: DeliveryLimit,
+) -> Result<Option<Flaw>, BrokerError> {
+    let finite = unlimited.other();
+    if queue.queue_type.is_some() && redeclare(connection, &queue.name, queue.quorum_arguments(finite)).await?.is_ok() {
+        return Ok(Some(Flaw::DeliveryLimit(finite)));
+    }
+    let declared = redeclare(connection, &queue.name, queue.ways(unlimited).swap_remove(0)).await?;
+    // Missing permissions are reported separately, and other mismatches by the replica that starts.
+    Ok(declared.is_err_and(|error| is_of_other_type(&error)).then_some(Flaw::OtherType))
+}
+
+/// Redeclares a queue, adopting its existing size and expiry. The broker reports only the first
+/// mismatch, so a different number would hide a mismatch of the type or the delivery limit.
+async fn redeclare(
+    connection: &Connection,
+    name: &str,
+    mut arguments: Arguments,
+) -> Result<Result<(), lapin::Error>, BrokerError> {
+    let mut adoptions_left = arguments.len();
+    loop {
+        let declare = async |channel: &Channel| ask_for(channel, name, table(&arguments)).await.map(drop);
+        let declared = over(connection, declare).await?;
+        let mismatch = declared
+            .as_ref()
+            .err()
+            .and_then(existing_number)
+            .and_then(|(key, existing)| Some((arguments.iter_mut().find(|(other, _)| *other == key)?, existing)));
+        match mismatch {
+            Some(((_, Argument::Number(number)), existing)) if adoptions_left > 0 => *number = existing,
+            Some(_) | None => return Ok(declared),
+        }
+        adoptions_left -= 1;
+    }
 }
 
 async fn queue_as_found(connection: &Connection, name: &str) -> Result<Found, BrokerError> {

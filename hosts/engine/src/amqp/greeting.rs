@@ -4,6 +4,7 @@ use std::io;
 
 use amq_protocol::frame::{AMQPFrame, ProtocolVersion, WriteContext, gen_frame, parse_frame};
 use amq_protocol::protocol::{AMQPClass, connection};
+use dayfly_amqp::DeliveryLimit;
 use futures_util::{AsyncReadExt, AsyncWriteExt};
 use lapin::tcp::AMQPUriTcpExt;
 use lapin::types::{AMQPValue, FieldTable};
@@ -20,6 +21,13 @@ const GREETING_BYTES_MAX: usize = 1 << 16;
 pub(super) struct Greeting {
     pub(super) product: String,
     pub(super) version: String,
+}
+
+impl Greeting {
+    /// Returns the delivery limit that means "unlimited" on this broker.
+    pub(super) fn unlimited(&self) -> DeliveryLimit {
+        DeliveryLimit::unlimited_on(&self.product, &self.version)
+    }
 }
 
 pub(super) async fn read(endpoint: &Endpoint) -> Result<Greeting, BrokerError> {

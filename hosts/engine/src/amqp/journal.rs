@@ -51,7 +51,7 @@ pub(super) async fn open(shared: &Arc<Shared>, seat: Seat, publisher: Publisher)
     let names = &shared.names;
     let mut channel = seat.channel().await?;
     if seat.needs_declaring() {
-        declare_shared(&seat, &mut channel, names, &shared.config).await?;
+        declare_shared(&seat, &mut channel, shared).await?;
         seat.note_declared(true);
     }
     let log = names.log.as_str();

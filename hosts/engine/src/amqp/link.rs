@@ -103,13 +103,13 @@ pub(super) async fn open(
     let (names, config) = (&shared.names, &shared.config);
     let mut consume = seat.channel().await?;
     if seat.needs_declaring() {
-        declare_shared(&seat, &mut consume, names, config).await?;
+        declare_shared(&seat, &mut consume, shared).await?;
         seat.note_declared(true);
     }
     let random = getrandom::u64().map_err(|error| BrokerError::Refused(format!("no randomness: {error}")))?;
     let birth = Birth { ms: system_now_ms(), random };
     let inbox = Queue::inbox(names, &attachment.name, &config.bounds(), attachment.retention_ms);
-    let found = declare_and_bind(&seat, &mut consume, &inbox, names).await;
+    let found = declare_and_bind(&seat, &mut consume, &inbox, shared).await;
     let found = found.inspect_err(|_| seat.note_declared(false))?;
     let queue = inbox.name;
     let mut messages = found.messages;

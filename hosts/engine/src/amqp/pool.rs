@@ -6,16 +6,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use dayfly_amqp::{Names, Refusal, has_bare_separator, masked};
+use dayfly_amqp::{DeliveryLimit, Names, Refusal, has_bare_separator, masked};
 use futures_util::{FutureExt, Stream, StreamExt};
 use lapin::tcp::OwnedTLSConfig;
 use lapin::uri::{AMQPScheme, AMQPUri};
 use lapin::{Channel, Connection, ConnectionProperties};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OnceCell};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::refusal::{self, Refused};
-use super::{AmqpConfig, LINKS_MAX};
+use super::{AmqpConfig, LINKS_MAX, greeting};
 use crate::broker::{BrokerError, PROBE_MAX};
 
 /// Connections to a broker that are used alike.
@@ -39,6 +39,8 @@ struct Shared {
     /// It did not answer when it should have.
     distrusted: AtomicBool,
     alarm: std::sync::Mutex<Alarm>,
+    /// Cached per connection, because the broker may be upgraded between two connections.
+    unlimited: OnceCell<DeliveryLimit>,
 }
 
 /// Why the broker takes no messages over a connection, while it does not.
@@ -135,8 +137,8 @@ impl Pool {
         match self.endpoint.connect().await {
             Ok(connection) => {
                 let (declared, distrusted) = (AtomicBool::new(false), AtomicBool::new(false));
-                let alarm = Alarm::of(&connection);
-                let shared = Arc::new(Shared { connection, declared, distrusted, alarm: alarm.into() });
+                let (alarm, unlimited) = (Alarm::of(&connection).into(), OnceCell::new());
+                let shared = Arc::new(Shared { connection, declared, distrusted, alarm, unlimited });
                 connections.live.push(Arc::clone(&shared));
                 connections.failed = None;
                 Ok((Seat { shared }, true))
@@ -170,6 +172,13 @@ impl Shared {
 impl Seat {
     pub(super) async fn channel(&self) -> Result<Channel, BrokerError> {
         self.shared.connection.create_channel().await.refused(|| "opening a channel".to_owned())
+    }
+
+    /// Returns the delivery limit that means "unlimited" on this broker. The first call opens a
+    /// second socket to read the broker's version, which lapin does not expose.
+    pub(super) async fn unlimited(&self, endpoint: &Endpoint) -> Result<DeliveryLimit, BrokerError> {
+        let read = async || greeting::read(endpoint).await.map(|greeting| greeting.unlimited());
+        self.shared.unlimited.get_or_try_init(read).await.copied()
     }
 
     /// Makes the broker answer.

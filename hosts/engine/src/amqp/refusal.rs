@@ -58,6 +58,11 @@ pub(super) fn is_of_other_type(error: &Error) -> bool {
     said(error).is_some_and(|(code, said)| dayfly_amqp::is_of_other_type(code, said))
 }
 
+/// Returns the name and the existing value of the numeric argument that made a declaration fail.
+pub(super) fn existing_number(error: &Error) -> Option<(&str, u64)> {
+    said(error).and_then(|(code, text)| dayfly_amqp::existing_number(code, text))
+}
+
 /// Whether a queue is absent.
 pub(super) fn is_of_no_queue(error: &Error) -> bool {
     said(error).is_some_and(|(code, said)| dayfly_amqp::is_of_no_queue(code, said))

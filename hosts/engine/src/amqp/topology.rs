@@ -1,11 +1,11 @@
 //! Declaring what a cluster has on the broker.
 
-use dayfly_amqp::{Argument, Names, Queue};
+use dayfly_amqp::{Argument, DeliveryLimit, Queue, QueueType};
 use lapin::options::{BasicQosOptions, ExchangeDeclareOptions, QueueBindOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::{Channel, ExchangeKind};
 
-use super::AmqpConfig;
+use super::Shared;
 use super::pool::Seat;
 use super::refusal::{Refused, is_of_no_queue, is_of_other_type};
 use crate::broker::BrokerError;
@@ -26,12 +26,8 @@ pub(super) fn table(arguments: &[(&'static str, Argument)]) -> FieldTable {
 }
 
 /// Declares all that the cluster's replicas share. The channel may be another one then, as with [`declare_and_bind`].
-pub(super) async fn declare_shared(
-    seat: &Seat,
-    channel: &mut Channel,
-    names: &Names,
-    config: &AmqpConfig,
-) -> Result<(), BrokerError> {
+pub(super) async fn declare_shared(seat: &Seat, channel: &mut Channel, shared: &Shared) -> Result<(), BrokerError> {
+    let Shared { names, config, .. } = shared;
     let durable = ExchangeDeclareOptions { durable: true, ..ExchangeDeclareOptions::default() };
     let everyone = names.everyone.as_str();
     channel
@@ -39,7 +35,7 @@ pub(super) async fn declare_shared(
         .await
         .refused(|| format!("declaring the exchange {everyone}"))?;
     for queue in Queue::shared(names, &config.bounds()) {
-        declare_and_bind(seat, channel, &queue, names).await?;
+        declare_and_bind(seat, channel, &queue, shared).await?;
     }
     Ok(())
 }
@@ -56,9 +52,14 @@ pub(super) async fn declare_and_bind(
     seat: &Seat,
     channel: &mut Channel,
     queue: &Queue,
-    names: &Names,
+    shared: &Shared,
 ) -> Result<Standing, BrokerError> {
-    let mut ways = queue.ways().into_iter().peekable();
+    let unlimited = match queue.queue_type {
+        Some(QueueType::Quorum) => seat.unlimited(&shared.endpoint).await?,
+        // No quorum queue is created, so the broker's version is not needed.
+        Some(QueueType::Classic) | None => DeliveryLimit::default(),
+    };
+    let mut ways = queue.ways(unlimited).into_iter().peekable();
     let found = loop {
         let arguments = ways.next().expect("there is a first, and another one was seen");
         match ask_for(channel, &queue.name, table(&arguments)).await {
@@ -67,7 +68,7 @@ pub(super) async fn declare_and_bind(
         }
     };
     if queue.hears_everyone {
-        bind(channel, &queue.name, &names.everyone).await?;
+        bind(channel, &queue.name, &shared.names.everyone).await?;
     }
     Ok(found)
 }

@@ -7,6 +7,7 @@ mod guest;
 mod inboxes;
 mod journal;
 mod nodes;
+mod quorum;
 mod refusals;
 mod replicas;
 mod rig;

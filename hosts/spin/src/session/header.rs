@@ -1,5 +1,7 @@
 //! The two things from a broker that hold tables, of which only what we need is read: tables are passed over whole.
 
+use dayfly_amqp::DeliveryLimit;
+
 /// The broker's greeting.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Start {
@@ -7,17 +9,21 @@ pub(super) struct Start {
     pub(super) version: (u8, u8),
     /// Whether it takes user and password.
     pub(super) takes_plain: bool,
+    /// The delivery limit that means "unlimited" on this broker.
+    pub(super) unlimited: DeliveryLimit,
 }
 
 impl Start {
     pub(super) fn read(arguments: &[u8]) -> Option<Self> {
         let mut fields = Fields(arguments);
         let version = (fields.byte()?, fields.byte()?);
-        fields.long()?;
+        let properties = fields.long()?;
+        let property = |name: &str| Fields(properties).text_in_table(name).unwrap_or_default();
+        let unlimited = DeliveryLimit::unlimited_on(property("product"), property("version"));
         let mechanisms = fields.long()?;
         fields.long()?;
         let takes_plain = mechanisms.split(|byte| *byte == b' ').any(|mechanism| mechanism == b"PLAIN");
-        Some(Self { version, takes_plain })
+        Some(Self { version, takes_plain, unlimited })
     }
 }
 
@@ -109,6 +115,19 @@ impl<'a> Fields<'a> {
     fn short(&mut self) -> Option<&'a [u8]> {
         let length = self.byte()?;
         self.take(length.into())
+    }
+
+    /// Finds a string among the entries of a table, without descending into nested tables. Stops
+    /// at a value of a type that RabbitMQ does not use in its server properties.
+    fn text_in_table(mut self, name: &str) -> Option<&'a str> {
+        loop {
+            match (self.short()?, self.byte()?) {
+                (key, b'S') if key == name.as_bytes() => return str::from_utf8(self.long()?).ok(),
+                (_, b'S' | b'F' | b'A' | b'x') => self.long()?,
+                (_, b't') => self.take(1)?,
+                _ => return None,
+            };
+        }
     }
 
     /// A long string, or a table.

@@ -90,6 +90,7 @@ impl Session {
             self.fail(Refusal::Refused(reason));
             return Ok(());
         }
+        self.unlimited = start.unlimited;
         let address = &self.opening.address;
         let response = format!("\0{}\0{}", address.user, address.password);
         let start_ok = connection::StartOk {
@@ -180,7 +181,7 @@ impl Session {
                 let queue = self.queues().into_iter().find(|queue| queue.name == *refused);
                 let way = self.ways.entry(refused.clone()).or_default();
                 *way += 1;
-                if *way >= queue.map_or(0, |queue| queue.ways().len()) {
+                if *way >= queue.map_or(0, |queue| queue.ways(self.unlimited).len()) {
                     return false;
                 }
             }
@@ -214,7 +215,7 @@ impl Session {
         let declare = queue::Declare {
             queue: queue.name.as_str().into(),
             durable: true,
-            arguments: table(&queue.ways()[self.ways.get(&queue.name).copied().unwrap_or_default()]),
+            arguments: table(&queue.ways(self.unlimited)[self.ways.get(&queue.name).copied().unwrap_or_default()]),
             ..queue::Declare::default()
         };
         let class = AMQPClass::Queue(queue::AMQPMethod::Declare(declare));
