@@ -5,6 +5,7 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Output};
 use std::sync::Arc;
+use std::thread;
 
 use anyhow::{Context, Result, ensure};
 use axum::Router;
@@ -65,6 +66,18 @@ fn at_least_pass(least: u64, url: &str, arguments: &[&str]) -> Result<()> {
 fn a_local_cluster_passes() -> Result<()> {
     let program = Program::up(&["--replicas", "3"])?;
     passes(program.url(), &[])?;
+    program.end().map(|_| ())
+}
+
+#[test]
+fn concurrent_and_repeated_runs_pass_on_one_deployment() -> Result<()> {
+    let program = Program::up(&["--replicas", "3"])?;
+    let url = program.url();
+    thread::scope(|scope| {
+        let runs = [(); 2].map(|()| scope.spawn(|| report(url, &[], 0)));
+        runs.into_iter().try_for_each(|run| run.join().expect("a run does not panic").map(drop))
+    })?;
+    passes(url, &[])?;
     program.end().map(|_| ())
 }
 

@@ -39,7 +39,8 @@ const HELP: &str = "\
 The scenarios are those of the project's own suite. Those that need a hold over replicas or broker (a kill, a freeze, lost
 messages) are listed as not playable, with the reason. All others see a database of their own: their keys, views and triggers
 begin with `conformance-`, a random number and the scenario's, are deleted after each scenario, and nothing else is written
-or deleted. Where there are access tokens, the scenarios of views and triggers need the right `admin`.
+or deleted. Where there are access tokens, the scenarios of views and triggers need the right `admin`. Idempotency keys
+get the same prefix, so runs can be repeated, and several can use one deployment at the same time.
 
 One replica or thousands may stand behind the URL. Each request carries the context of the writes before it
 (dayfly-context, dayfly-after), so whoever answers has seen them; who has not yet seen them is asked again for --timeout.

@@ -1,5 +1,6 @@
 //! A name space of a run's own: each scenario finds an empty database, whatever the deployment holds, and what it leaves
 //! can be told apart and deleted. Keys, views and triggers get a prefix on their way out and lose it in answers.
+//! Idempotency keys get it too, because the deployment remembers them after the data is deleted.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +13,7 @@ use crate::client::exact::Members;
 use crate::client::path;
 
 const KEY_BYTES_MAX: usize = 1_024;
+const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
 const DATA: &str = "/v1/data/";
 
@@ -47,6 +49,11 @@ impl OwnKeys {
             }
         } else if matches!(&*request.path, "/v1/keys" | "/v1/data") {
             outward.query = self.outward_query(&request.query);
+        }
+        for (name, value) in &mut outward.headers {
+            if name.eq_ignore_ascii_case("idempotency-key") {
+                *value = self.outward_idempotency_key(value);
+            }
         }
         outward
     }
@@ -87,22 +94,33 @@ impl OwnKeys {
         }
     }
 
-    /// A key's name at the deployment. One that would become too long by the prefix has it in place of its beginning; one
-    /// that is too long already stays just as long.
+    /// Returns a key's name at the deployment, and remembers it for [`Self::inward`].
     fn outward_key(&mut self, key: &str) -> String {
-        if key.is_empty() {
-            return String::new();
-        }
-        let length = self.prefix.len() + key.len();
-        let outward = if length <= KEY_BYTES_MAX {
-            format!("{}{key}", self.prefix)
-        } else {
-            let rest = key.char_indices().find(|(at, _)| *at >= self.prefix.len()).map_or(key.len(), |(at, _)| at);
-            let gap = "_".repeat(rest.saturating_sub(self.prefix.len()));
-            format!("{}{gap}{}", self.prefix, &key[rest..])
-        };
+        let outward = self.prefixed(key, KEY_BYTES_MAX);
         self.known.insert(outward.clone(), key.to_owned());
         outward
+    }
+
+    /// Prefixes the value of an `idempotency-key` header, inside its optional quotes.
+    fn outward_idempotency_key(&self, value: &str) -> String {
+        match value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
+            Some(key) => format!("\"{}\"", self.prefixed(key, IDEMPOTENCY_KEY_BYTES_MAX)),
+            None => self.prefixed(value, IDEMPOTENCY_KEY_BYTES_MAX),
+        }
+    }
+
+    /// Adds the prefix without changing whether the length is valid. An empty name stays empty. If
+    /// the result would exceed `bytes_max`, the prefix overwrites the start of the name instead.
+    fn prefixed(&self, name: &str, bytes_max: usize) -> String {
+        if name.is_empty() {
+            return String::new();
+        }
+        if self.prefix.len() + name.len() <= bytes_max {
+            return format!("{}{name}", self.prefix);
+        }
+        let rest = name.char_indices().find(|(at, _)| *at >= self.prefix.len()).map_or(name.len(), |(at, _)| at);
+        let gap = "_".repeat(rest.saturating_sub(self.prefix.len()));
+        format!("{}{gap}{}", self.prefix, &name[rest..])
     }
 
     /// A batch with the names of its keys changed, and everything else as it was, also what stands twice.
@@ -212,6 +230,21 @@ mod tests {
         let wide = own.outward_key(&format!("k{}", "ü".repeat(511)));
         assert!(wide.len() == 1_023 && wide.starts_with("own-1-_ü"), "{} {}", wide.len(), &wide[..12]);
         assert_eq!(own.outward_key(""), "");
+    }
+
+    #[test]
+    fn idempotency_keys_are_prefixed_and_stay_valid_or_invalid() {
+        let outward = |value: &str| {
+            let headers = vec![("Idempotency-Key".to_owned(), value.to_owned())];
+            own().outward(&Request { headers, ..Request::default() }).headers.remove(0).1
+        };
+        for (value, expected) in [("k", "own-1-k"), (r#""k""#, r#""own-1-k""#), ("", ""), (r#""""#, r#""""#)] {
+            assert_eq!(outward(value), expected);
+        }
+        for bytes in [255, 256] {
+            let key = outward(&"k".repeat(bytes));
+            assert!(key.len() == bytes && key.starts_with(PREFIX), "{key}");
+        }
     }
 
     #[test]
