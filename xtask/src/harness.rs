@@ -24,6 +24,8 @@ const LONGEST: [&str; 4] = ["conformance", "restart", "keeper", "keep"];
 const LAST: &str = "mixed";
 /// They need no broker and keep all processors busy. Beside them, replicas over a broker would miss their deadlines.
 const COMPUTING: [&str; 2] = ["experiment", "simulation"];
+/// The libraries that must be built with overflow checks and debug assertions (see `Cargo.toml`).
+const CHECKED: [&str; 2] = ["dayfly_core", "dayfly_simulation"];
 
 /// A program that cargo has built of tests.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,6 +41,7 @@ impl TestProgram {
     /// Has `cargo build --tests` build them.
     pub fn build_all(cargo_build: &mut Command) -> Result<Vec<Self>> {
         let messages = command::capture(cargo_build.args(["--tests", "--message-format", "json-render-diagnostics"]))?;
+        require_checks(&messages)?;
         let mut programs: Vec<Self> = messages.lines().filter_map(Self::of_message).collect();
         ensure!(!programs.is_empty(), "cargo has built no tests");
         let other = |program: &Self| LONGEST.len() + usize::from(program.name == LAST);
@@ -78,6 +81,22 @@ impl TestProgram {
         command.stdout(file.try_clone()?).stderr(file);
         command::run_within(&mut command, PROGRAM_MAX)
     }
+}
+
+/// Fails unless cargo's JSON messages show that the simulation was built with its runtime checks.
+fn require_checks(messages: &str) -> Result<()> {
+    let messages: Vec<Value> = messages.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
+    for name in CHECKED {
+        let is_artifact =
+            |message: &&Value| message["reason"] == "compiler-artifact" && message["target"]["name"] == name;
+        let profiles: Vec<&Value> = messages.iter().filter(is_artifact).map(|message| &message["profile"]).collect();
+        let is_checked = |profile: &&Value| profile["overflow_checks"] == true && profile["debug_assertions"] == true;
+        ensure!(
+            !profiles.is_empty() && profiles.iter().all(is_checked),
+            "{name} was not built with overflow checks and debug assertions: enable them in Cargo.toml"
+        );
+    }
+    Ok(())
 }
 
 /// Runs test programs, as many at a time as there are lanes. Of the commands only the environment counts: the common one, and that
@@ -146,6 +165,19 @@ mod tests {
         ] {
             assert_eq!(TestProgram::of_message(&other), None, "{other}");
         }
+    }
+
+    #[test]
+    fn a_simulation_without_runtime_checks_is_rejected() {
+        let messages = |overflow_checks: bool| {
+            let profile = serde_json::json!({ "overflow_checks": overflow_checks, "debug_assertions": true });
+            let message =
+                |name| format!(r#"{{"reason":"compiler-artifact","target":{{"name":"{name}"}},"profile":{profile}}}"#);
+            CHECKED.map(message).join("\n")
+        };
+        assert!(require_checks(&messages(true)).is_ok());
+        assert!(require_checks(&messages(false)).is_err());
+        assert!(require_checks("").is_err());
     }
 
     #[test]

@@ -20,6 +20,7 @@ mod lambda;
 mod lint;
 mod local;
 mod matrix;
+mod members;
 mod mutations;
 mod packages;
 #[path = "../../tests/src/port.rs"]
@@ -140,12 +141,12 @@ enum Task {
         /// Commits, such as HEAD^, whose components are built and tried; usually those of tests/upgrade.toml.
         commits: Vec<String>,
     },
-    /// Keep what this version stores, for the tests of later ones: makes what is missing of the folder tests/stored/NAME.
+    /// Write the fixture tests/stored/NAME with this version, for testing later versions against.
     Store {
-        /// What the folder is called: the version, or its commit.
+        /// The name of the fixture: the version, or its commit.
         name: String,
-        /// The folder there whose content it is to have.
-        #[arg(long, value_name = "NAME", default_value = "862530e")]
+        /// The fixture whose requests and expected contents are copied.
+        #[arg(long, value_name = "NAME", default_value = "1660ea6")]
         like: String,
     },
     /// Run a RabbitMQ on this machine, to try Dayfly with. Ctrl-C ends it; its data stays in the folder `target`.

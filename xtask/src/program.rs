@@ -67,9 +67,11 @@ pub fn cargo_build(workspace: &Workspace, component: &Component, profile: &str) 
 }
 
 /// Those packages; the simulation, whose virtual hours take minutes in any other profile; and what shares their dependencies.
-const PACKAGES: [&str; 10] = [
+pub const PACKAGES: [&str; 12] = [
     "dayfly-bucket",
+    "dayfly-caller",
     "dayfly-commands",
+    "dayfly-conformance",
     "dayfly-cost",
     "dayfly-engine",
     "dayfly-experiments",

@@ -21,6 +21,7 @@ use crate::lambda::{Architecture, Packager};
 use crate::lint;
 use crate::local::LocalCluster;
 use crate::matrix::{self, Matrix};
+use crate::members;
 use crate::program::{self, Program};
 use crate::rabbitmq::{Installation, Nodes, RabbitMq};
 use crate::spin::{self, Application};
@@ -38,20 +39,6 @@ const TEST_THREADS_MIN: usize = 4;
 
 /// So many test programs run at once, each with a RabbitMQ of its own, since some stop theirs.
 const LANES: usize = 2;
-
-/// The packages that are tested natively, without wasmtime: in the profile with overflow checks and debug assertions.
-const NATIVELY_TESTED: [&str; 10] = [
-    "dayfly-core",
-    "dayfly-model",
-    "dayfly-keys",
-    "dayfly-events",
-    "dayfly-amqp",
-    "dayfly-broker",
-    "dayfly-driver",
-    "dayfly-pages",
-    "dayfly-shelf",
-    "dayfly-signature",
-];
 
 /// Tells the conformance suite on which runners to play; without it, on all.
 const RUNNERS_VARIABLE: &str = "DAYFLY_TEST_RUNNERS";
@@ -175,20 +162,45 @@ impl<'a> Suite<'a> {
             })?;
             Ok((toolchain, component))
         })?;
-        let on_hosts = |subcommand| program::cargo_on_hosts(workspace, &component, subcommand);
+        let lint = self.all.then_some(|| lint::run(workspace, &toolchain, &component));
+        let (tested, linted) =
+            with_lints(lint, |start_lints| self.test_steps(background, lambda, &toolchain, &component, start_lints));
+        let linted = linted.map_or(Ok(()), |linted| self.step("lints", |_| linted));
+        both(tested, linted)
+    }
+
+    /// The steps that need the component. Calls `start_lints` once the processors are mostly idle.
+    fn test_steps<'scope>(
+        &mut self,
+        background: &'scope Scope<'scope, '_>,
+        lambda: Option<(Packager<'a>, ScopedJoinHandle<'scope, Result<()>>)>,
+        toolchain: &Toolchain,
+        component: &Component,
+        start_lints: &mut dyn FnMut(),
+    ) -> Result<()>
+    where
+        'a: 'scope,
+    {
+        let workspace = self.workspace;
+        let on_hosts = |subcommand| program::cargo_on_hosts(workspace, component, subcommand);
         let mut build = command::yielding(on_hosts("build").args(["--release", "--bins"]));
         let built = background.spawn(move || TestProgram::build_all(&mut build));
         self.step("tests of xtask", |suite| {
-            suite.tests(workspace.cargo().args(["test", "--profile", "xtask", "--package", "xtask"]))
+            suite.tests(workspace.cargo().args(["test", "--profile", "xtask", "--package", members::XTASK]))
         })?;
         self.step("tests of the core, and of hosts without their platforms", |suite| {
-            let packages = NATIVELY_TESTED.iter().flat_map(|package| ["--package", package]);
+            let packages = members::tested_natively(workspace)?;
+            let packages = packages.iter().flat_map(|package| ["--package", package]);
             let mut test = workspace.cargo();
             suite.tell_whether_to_bless(&mut test);
             suite.tests(test.args(["test", "--no-fail-fast"]).args(packages))
         })?;
-        let guests = self.all.then(|| self.build_guests(&toolchain, &component)).transpose()?;
+        let guests = self.all.then(|| self.build_guests(toolchain, component)).transpose()?;
         let mut programs = self.step("build of the program and its tests", |_| joined(built))?;
+        // `cargo build --tests` leaves these out. There may be none.
+        self.step("documentation examples of the program's libraries", |suite| {
+            suite.count_tests(on_hosts("test").args(["--release", "--doc", "--no-fail-fast"])).map(drop)
+        })?;
         programs.retain(|program| self.all || !ONLY_OF_ALL.contains(&program.name.as_str()));
         // They are ended when they are dropped, also if the tests fail.
         let brokers = self.step("start of RabbitMQ, for each test program that runs at a time", |_| {
@@ -213,19 +225,16 @@ impl<'a> Suite<'a> {
             self.step("tests of the parts of Spin's guest", |suite| {
                 let mut test = workspace.cargo();
                 brokers[0].announce_to(&mut test);
-                suite.tests(test.args(["test", "--no-fail-fast", "--package", "dayfly-spin"]))
+                suite.tests(test.args(["test", "--no-fail-fast", "--package", members::SPIN_GUEST]))
             })?;
             let (zip, packager) = self.step("package for Lambda", |_| joined(packaging))?;
             platforms = Some(Platforms { packager, zip, application, earlier });
         }
         nodes.announce_to(&mut common)?;
-        thread::scope(|scope| {
-            // The tests mostly wait.
-            let linted = self.all.then(|| scope.spawn(|| lint::run(workspace, &toolchain, &component)));
-            let tested = self.step("tests of engine, program and scenarios", |suite| {
-                suite.test_over_brokers(programs, common, platforms.as_ref(), &brokers)
-            });
-            tested.and(linted.map_or(Ok(()), |linted| self.step("lints", |_| joined(linted))))
+        // The remaining tests mostly wait.
+        start_lints();
+        self.step("tests of engine, program and scenarios", |suite| {
+            suite.test_over_brokers(programs, common, platforms.as_ref(), &brokers)
         })?;
         drop((brokers, nodes));
         if !self.all {
@@ -237,7 +246,7 @@ impl<'a> Suite<'a> {
                 suite.tally.ignored += 1;
                 return Ok(());
             };
-            broker_tests::run_on(current, workspace, &component, &VERSION_DEPENDENT, |test| suite.tests(test))
+            broker_tests::run_on(current, workspace, component, &VERSION_DEPENDENT, |test| suite.tests(test))
         })
     }
 
@@ -327,15 +336,60 @@ impl<'a> Suite<'a> {
 
     /// Runs `cargo test`, and counts its tests. None at all is a failure: then something was left out by mistake.
     fn tests(&mut self, cargo_test: &mut Command) -> Result<()> {
+        ensure!(self.count_tests(cargo_test)?.passed > 0, "no test ran");
+        Ok(())
+    }
+
+    /// Runs `cargo test`, adds its tests to the total, and returns their count.
+    fn count_tests(&mut self, cargo_test: &mut Command) -> Result<Tally> {
         let mut counter = LineCounter::default();
         let outcome = command::run_watched(cargo_test, |piece| counter.add(piece));
         self.tally += counter.tally;
-        outcome?;
-        ensure!(counter.tally.passed > 0, "no test ran");
-        Ok(())
+        outcome.map(|()| counter.tally)
+    }
+}
+
+/// Runs `tests`, and `lint` whether or not they pass. The lints start in the background when
+/// `tests` calls its argument, or else after `tests` has returned.
+fn with_lints(
+    mut lint: Option<impl FnOnce() -> Result<()> + Send>,
+    tests: impl FnOnce(&mut dyn FnMut()) -> Result<()>,
+) -> (Result<()>, Option<Result<()>>) {
+    thread::scope(|scope| {
+        let mut running = None;
+        let mut start = || running = running.take().or_else(|| lint.take().map(|lint| scope.spawn(lint)));
+        let tested = tests(&mut start);
+        start();
+        (tested, running.map(joined))
+    })
+}
+
+/// Combines two results without dropping either error.
+fn both(first: Result<()>, second: Result<()>) -> Result<()> {
+    match (first, second) {
+        (Err(first), Err(second)) => Err(anyhow!("{first:#}\nxtask: {second:#}")),
+        (first, second) => first.and(second),
     }
 }
 
 fn joined<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
     thread.join().unwrap_or_else(|_| Err(anyhow!("a thread of xtask panicked")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lint_failures_are_reported_whenever_the_tests_fail() {
+        for fails_early in [true, false] {
+            let (tested, linted) = with_lints(Some(|| Err(anyhow!("a lint failed"))), |start_lints| {
+                ensure!(!fails_early, "a test failed");
+                start_lints();
+                Err(anyhow!("a test failed"))
+            });
+            let error = both(tested, linted.expect("the lints ran")).expect_err("both failed");
+            assert_eq!(error.to_string(), "a test failed\nxtask: a lint failed");
+        }
+    }
 }

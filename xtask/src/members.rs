@@ -1,0 +1,108 @@
+//! Decides which step of `cargo xtask test` runs the tests of each workspace member.
+//!
+//! Members that need special treatment are listed by name. All others come from `cargo metadata`,
+//! so a new crate is tested without being registered anywhere.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use crate::command;
+use crate::program;
+use crate::workspace::Workspace;
+
+/// This crate. It is tested in its own profile.
+pub const XTASK: &str = "xtask";
+/// The Spin guest. Its tests need a broker.
+pub const SPIN_GUEST: &str = "dayfly-spin";
+
+/// Returns the members that no other step tests. They run in the dev profile.
+///
+/// # Errors
+/// A manifest hides tests from `cargo test`.
+pub fn tested_natively(workspace: &Workspace) -> Result<Vec<String>> {
+    let metadata = command::capture(workspace.cargo().args(["metadata", "--no-deps", "--format-version", "1"]))?;
+    remaining(&serde_json::from_str(&metadata)?)
+}
+
+fn remaining(metadata: &Value) -> Result<Vec<String>> {
+    let mut names: Vec<String> = Vec::new();
+    for package in metadata["packages"].as_array().context("`cargo metadata` lists no packages")? {
+        let name = package["name"].as_str().context("a package has no name")?;
+        for target in package["targets"].as_array().context("a package has no targets")? {
+            check_target(target).with_context(|| format!("no command would run all tests of {name}"))?;
+        }
+        if ![XTASK, SPIN_GUEST].contains(&name) && !program::PACKAGES.contains(&name) {
+            names.push(name.to_owned());
+        }
+    }
+    Ok(names)
+}
+
+/// Rejects a target that `cargo test` skips although it may contain tests.
+fn check_target(target: &Value) -> Result<()> {
+    let name = &target["name"];
+    ensure!(target["required-features"].is_null(), "the target {name} has `required-features`");
+    if target["test"] == false && target["kind"][0] != "custom-build" {
+        let root = target["src_path"].as_str().context("a target has no source file")?;
+        ensure!(target["kind"][0] != "test" && !has_tests(Path::new(root))?, "the target {name} has `test = false`");
+    }
+    Ok(())
+}
+
+/// Whether this file, or a module that it declares, contains a test function.
+fn has_tests(file: &Path) -> Result<bool> {
+    let source = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
+    if source.contains("#[test]") || source.contains("::test]") {
+        return Ok(true);
+    }
+    let modules = source.lines().filter_map(|line| Some(line.strip_suffix(';')?.split_once("mod ")?.1));
+    let directories = [file.with_file_name(""), file.with_extension("")];
+    for module in modules {
+        let candidates = directories
+            .iter()
+            .flat_map(|directory| [directory.join(module).with_extension("rs"), directory.join(module).join("mod.rs")]);
+        for candidate in candidates.filter(|candidate| candidate.is_file() && candidate != file) {
+            if has_tests(&candidate)? {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn every_workspace_member_is_tested_by_exactly_one_step() -> Result<()> {
+        let workspace = Workspace::find()?;
+        let manifest = |directory: &str| -> Result<toml::Table> {
+            Ok(fs::read_to_string(workspace.root.join(directory).join("Cargo.toml"))?.parse()?)
+        };
+        let native = tested_natively(&workspace)?;
+        let tested = [native.iter().map(String::as_str).collect(), program::PACKAGES.to_vec(), vec![XTASK, SPIN_GUEST]];
+        for member in manifest(".")?["workspace"]["members"].as_array().context("no members")? {
+            let package = manifest(member.as_str().context("not a path")?)?;
+            let steps = tested.iter().flatten().filter(|name| package["package"]["name"].as_str() == Some(name));
+            assert_eq!(steps.count(), 1, "{member}");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn a_new_member_is_tested_and_cannot_hide_its_tests() -> Result<()> {
+        let with_target = |target: Value| remaining(&json!({ "packages": [{ "name": "new", "targets": [target] }] }));
+        let main = Workspace::find()?.root.join("xtask/src/main.rs");
+        assert_eq!(with_target(json!({ "kind": ["bin"], "test": true, "src_path": main }))?, ["new"]);
+        // The tests of xtask are in its modules, not in its root file.
+        assert!(with_target(json!({ "kind": ["bin"], "test": false, "src_path": main })).is_err());
+        assert!(with_target(json!({ "kind": ["test"], "test": true, "required-features": ["extra"] })).is_err());
+        Ok(())
+    }
+}
