@@ -109,6 +109,20 @@ pub fn folder(values: &Values) -> Option<&str> {
     values.text_given(&DATA).filter(|data| !Bucket::is_url(data))
 }
 
+/// The startup notice for settings under which nothing is persisted, or `None` if something is.
+pub fn memory_only_notice(values: &Values) -> Option<&'static str> {
+    match (values.text_given(&DATA), values.text_given(&BROKER)) {
+        (Some(_), _) => None,
+        (None, Some(_)) if log_mib(values) > 0 => None,
+        (None, Some(_)) => Some(
+            "data is in memory only and is lost when the last replica stops, unless another replica stores it; \
+             use --data or --log to keep it",
+        ),
+        // The in-process broker keeps its log in memory too.
+        (None, None) => Some("data is in memory only and is lost when this process stops; use --data to keep it"),
+    }
+}
+
 /// The bucket of --data, if that names one, after a trial of it. Blocks.
 pub fn bucket(values: &Values) -> anyhow::Result<Option<Arc<dyn Objects>>> {
     let Some(url) = values.text_given(&DATA).filter(|data| Bucket::is_url(data)) else { return Ok(None) };

@@ -135,8 +135,12 @@ async fn node(
     behind.spawn(life::follow(replica.clone(), |_| {}));
     let cluster = values.text(&CLUSTER);
     let name = replica.name();
+    let memory_only = replica::memory_only_notice(values).inspect(|notice| tracing::info!("{notice}")).is_some();
     if json {
-        println!("{}", json!({ "name": name, "cluster": cluster, "listening": url, "pid": std::process::id() }));
+        let pid = std::process::id();
+        let line =
+            json!({ "name": name, "cluster": cluster, "listening": url, "pid": pid, "memory_only": memory_only });
+        println!("{line}");
     } else {
         println!("dayfly: replica {name} of cluster {cluster} at {url}; Ctrl-C ends it");
     }

@@ -138,12 +138,14 @@ async fn up(
     let outcome = match founded {
         Some(Ok(())) => {
             let ephemeral = values.switch(&EPHEMERAL);
+            let memory_only = replica::memory_only_notice(values);
             let text = format!(
-                "dayfly: cluster {} of {} replicas in {} at {url}{}; Ctrl-C ends it",
+                "dayfly: cluster {} of {} replicas in {} at {url}{}; Ctrl-C ends it{}",
                 values.text(&CLUSTER),
                 values.number(&REPLICAS_NUMBER),
                 values.list(&REGIONS).join(", "),
                 if ephemeral { format!(", ephemeral with --seed {seed}") } else { String::new() },
+                memory_only.map(|notice| format!("\ndayfly: {notice}")).unwrap_or_default(),
             );
             let object = json!({
                 "listening": url,
@@ -152,6 +154,7 @@ async fn up(
                 "regions": values.list(&REGIONS),
                 "ephemeral": ephemeral,
                 "seed": ephemeral.then_some(seed),
+                "memory_only": memory_only.is_some(),
             });
             reporter.say(&text, &object)?;
             let tasks = [

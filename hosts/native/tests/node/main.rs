@@ -9,6 +9,7 @@ mod farewell;
 mod http;
 mod leavers;
 mod memory;
+mod memory_only;
 mod process;
 // The tests of the whole have it; not all of it is used here.
 #[allow(dead_code)]

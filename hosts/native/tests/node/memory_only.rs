@@ -1,0 +1,15 @@
+//! `dayfly node` logs at startup when it persists nothing.
+
+use crate::Cleanup;
+use crate::process::{Process, broker, fresh_cluster};
+
+#[test]
+fn the_log_says_when_data_is_in_memory_only() {
+    for (args, is_memory_only) in [(&[][..], true), (&["--log-mib", "16"][..], false)] {
+        let (broker, cluster) = (broker(), Cleanup(fresh_cluster("memory-only")));
+        let node = Process::start(&[&["node", "--json", "--broker", &broker, "--cluster", &cluster.0], args].concat());
+        assert_eq!(node.hello["memory_only"], is_memory_only, "{args:?}");
+        let log = node.end("INT").log;
+        assert_eq!(log.contains("in memory only"), is_memory_only, "{args:?}: {log}");
+    }
+}

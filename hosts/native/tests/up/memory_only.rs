@@ -1,0 +1,32 @@
+//! `dayfly up` says at startup when it persists nothing.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use crate::cluster::Cluster;
+
+#[test]
+fn the_startup_message_says_when_data_is_in_memory_only() {
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("memory-only-{}", std::process::id()));
+    let data = directory.to_str().expect("the path is UTF-8");
+    // Without --broker, the log is in this process's memory.
+    for (args, is_memory_only) in [(&[][..], true), (&["--log"][..], true), (&["--data", data][..], false)] {
+        assert_eq!(Cluster::start(args).hello["memory_only"], is_memory_only, "{args:?}");
+        let line = second_line(args);
+        assert_eq!(line.contains("in memory only") && line.contains("--data"), is_memory_only, "{args:?}: {line}");
+    }
+    fs::remove_dir_all(&directory).expect("the directory can be removed");
+}
+
+/// The line after the one with the address: the notice, or else the first report.
+fn second_line(args: &[&str]) -> String {
+    let mut up = Command::new(env!("CARGO_BIN_EXE_dayfly"));
+    up.args(["up", "--listen", "127.0.0.1:0"]).args(args).stdout(Stdio::piped());
+    let mut child = up.spawn().expect("dayfly starts");
+    let line = BufReader::new(child.stdout.take().expect("stdout is piped")).lines().nth(1);
+    child.kill().expect("it can be killed");
+    child.wait().expect("it exits");
+    line.expect("it prints two lines").expect("they are text")
+}
