@@ -257,9 +257,19 @@ fn work_in_the_background_keeps_an_instance() -> Result<()> {
 
 #[test]
 fn work_in_the_background_does_not_keep_an_instance_where_that_is_asked_for() -> Result<()> {
-    let application = Application::start(Keeping { drop_idle: true, ..idle(50) })?;
+    let application = Application::start(Keeping { drops_background_work: true, ..idle(50) })?;
     // It would work for an hour.
     assert_eq!(application.ask("PATCH")?, 201);
+    application.await_none()
+}
+
+#[test]
+fn background_work_is_dropped_after_the_last_request_as_in_spin_4_0() -> Result<()> {
+    let application = Application::start(Keeping { drops_background_work: true, max_requests: 2, ..kept() })?;
+    // It would work for an hour.
+    assert_eq!(application.ask("PATCH")?, 201);
+    assert_eq!(application.count("instances")?, 1);
+    assert_eq!(application.ask("GET")?, 202);
     application.await_none()
 }
 

@@ -41,6 +41,15 @@ impl Platform {
     pub fn absence(self) -> Option<&'static str> {
         (self == Self::Real && env::var_os(SPIN_VARIABLE).is_none()).then_some("no spin: set DAYFLY_SPIN")
     }
+
+    /// The arguments that replace an instance after so many requests. The emulator then drops its
+    /// background work, as Spin 4.0 does.
+    pub fn recycling_after(self, requests: &str) -> Vec<&str> {
+        match self {
+            Self::Ours => vec!["--drop-background-work", "--max-requests", requests],
+            Self::Real => vec!["--max-instance-reuse-count", requests],
+        }
+    }
 }
 
 /// Where an application's key-value store is. It outlives the application's processes, and goes when it is dropped.
@@ -85,10 +94,21 @@ pub struct Application {
 impl Application {
     /// Starts one of this cluster at the tests' broker, with further variables, and waits until it is served.
     pub fn start(platform: Platform, cluster: &str, state: &StateFolder, variables: &[(&str, &str)]) -> Result<Self> {
+        Self::start_in_cluster(platform, cluster, state, variables, &[])
+    }
+
+    /// Like [`Self::start`], with further arguments for the platform.
+    pub fn start_in_cluster(
+        platform: Platform,
+        cluster: &str,
+        state: &StateFolder,
+        variables: &[(&str, &str)],
+        arguments: &[&str],
+    ) -> Result<Self> {
         let broker = broker_url()?;
         let address = broker_address(&broker)?;
         let usual = [("broker", &*broker), ("broker_address", &*address), ("cluster", cluster)];
-        Self::start_with(platform, state, &[&usual[..], variables].concat(), &[])
+        Self::start_with(platform, state, &[&usual[..], variables].concat(), arguments)
     }
 
     /// The same with these variables alone, and with further arguments of the platform.

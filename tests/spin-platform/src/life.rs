@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
@@ -29,15 +29,16 @@ pub struct Keeping {
     pub max_requests: usize,
     /// How many of them at a time, at least one.
     pub max_concurrent: usize,
-    /// Whether an instance is dropped at its idle time even though it still works in the background, as by Spin 4.0; a
-    /// request whose answer is still being sent keeps it. Spin 4.1 waits until nothing runs.
-    pub drop_idle: bool,
+    /// Whether only responses keep an instance alive, as in Spin 4.0. It is then dropped at its idle
+    /// time, and as soon as it has sent the response to its last request, whatever it is doing in
+    /// the background. Spin 4.1 waits until nothing runs.
+    pub drops_background_work: bool,
 }
 
 impl Default for Keeping {
     /// What `spin up` has without flags.
     fn default() -> Self {
-        Self { idle: Duration::from_secs(1), max_requests: 128, max_concurrent: 16, drop_idle: false }
+        Self { idle: Duration::from_secs(1), max_requests: 128, max_concurrent: 16, drops_background_work: false }
     }
 }
 
@@ -129,7 +130,7 @@ impl HandlerState for Instances {
 #[derive(Debug)]
 struct Answers {
     open: Mutex<Open>,
-    /// The instance was dropped because it was idle; it did not fail.
+    /// The instance was dropped because it was idle or had served its last request; it did not fail.
     was_idle: AtomicBool,
     /// The instance was dropped because all were.
     was_evicted: AtomicBool,
@@ -137,16 +138,20 @@ struct Answers {
     broken: AtomicBool,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Open {
     number: usize,
+    /// How many requests the instance has taken in all.
+    taken: usize,
+    /// Wakes [`Expiration`] when a response has been sent.
+    waker: Option<Waker>,
     /// When the last one ended.
     since: Instant,
 }
 
 impl Default for Answers {
     fn default() -> Self {
-        let open = Open { number: 0, since: Instant::now() };
+        let open = Open { number: 0, taken: 0, waker: None, since: Instant::now() };
         Self {
             open: Mutex::new(open),
             was_idle: AtomicBool::new(false),
@@ -162,7 +167,9 @@ pub struct Answering(Arc<Answers>);
 
 impl Answering {
     fn begin(answers: &Arc<Answers>) -> Self {
-        answers.open.lock().unwrap().number += 1;
+        let mut open = answers.open.lock().unwrap();
+        open.number += 1;
+        open.taken += 1;
         Self(Arc::clone(answers))
     }
 
@@ -175,7 +182,11 @@ impl Answering {
 impl Drop for Answering {
     fn drop(&mut self) {
         let mut open = self.0.open.lock().unwrap();
-        *open = Open { number: open.number - 1, since: Instant::now() };
+        open.number -= 1;
+        open.since = Instant::now();
+        if let Some(waker) = open.waker.take() {
+            waker.wake();
+        }
     }
 }
 
@@ -195,10 +206,9 @@ impl Expiration {
     fn idle_since(&self, status: WorkerStatus, start: Instant) -> Option<Instant> {
         match status {
             WorkerStatus::Requests => None,
-            WorkerStatus::Idle | WorkerStatus::PostReturn if self.keeping.drop_idle => {
-                let open = *self.answers.open.lock().unwrap();
-                // While an answer is sent it is looked again in time: nobody wakes this when it has been.
-                Some(if open.number > 0 { Instant::now() } else { open.since })
+            WorkerStatus::Idle | WorkerStatus::PostReturn if self.keeping.drops_background_work => {
+                let open = self.answers.open.lock().unwrap();
+                (open.number == 0).then_some(open.since)
             }
             WorkerStatus::Idle => Some(start),
             WorkerStatus::PostReturn => None,
@@ -211,6 +221,14 @@ impl WorkerExpiration for Expiration {
         if self.evicted.as_mut().poll(cx).is_ready() {
             self.answers.was_evicted.store(true, Ordering::Relaxed);
             return Poll::Ready(());
+        }
+        if self.keeping.drops_background_work {
+            let mut open = self.answers.open.lock().unwrap();
+            if open.number == 0 && open.taken >= self.keeping.max_requests {
+                self.answers.was_idle.store(true, Ordering::Relaxed);
+                return Poll::Ready(());
+            }
+            open.waker = Some(cx.waker().clone());
         }
         let Some(since) = self.idle_since(status, start) else { return Poll::Pending };
         let until = tokio::time::Instant::from_std(since + self.keeping.idle);

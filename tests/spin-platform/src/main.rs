@@ -42,9 +42,10 @@ struct Arguments {
     /// How many of them at a time
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..))]
     max_concurrent: u32,
-    /// Drop an idle instance even though it works in the background, as Spin 4.0 does
-    #[arg(long)]
-    drop_idle: bool,
+    /// Drop an instance when it is idle or has sent its last response, even if it is still working
+    /// in the background, as Spin 4.0 does
+    #[arg(long, alias = "drop-idle")]
+    drop_background_work: bool,
 }
 
 fn variable(text: &str) -> Result<(String, String), String> {
@@ -64,7 +65,7 @@ fn main() -> Result<()> {
             idle: Duration::from_millis(arguments.idle_ms),
             max_requests: arguments.max_requests as usize,
             max_concurrent: arguments.max_concurrent as usize,
-            drop_idle: arguments.drop_idle,
+            drops_background_work: arguments.drop_background_work,
         },
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
