@@ -1,6 +1,8 @@
 //! The packaged application for Spin, over a real RabbitMQ: its instances come and go, several at a time, and what was
 //! written stays.
 
+mod spin_durability;
+
 use std::collections::BTreeSet;
 use std::env;
 use std::fs;
@@ -28,10 +30,7 @@ fn start(cluster: &str, state: &StateFolder, variables: &[(&str, &str)]) -> Resu
 
 /// The same where instances are kept otherwise than is usual.
 fn start_kept(cluster: &str, state: &StateFolder, arguments: &[&str]) -> Result<Application> {
-    let broker = broker_url()?;
-    let address = broker_address(&broker)?;
-    let variables = [("broker", &*broker), ("broker_address", &*address), ("cluster", cluster)];
-    Application::start_with(Platform::Ours, state, &variables, arguments)
+    Application::start_in_cluster(Platform::Ours, cluster, state, &[], arguments)
 }
 
 /// The variables of an application that reaches the broker by a line, to which they may be added.
@@ -404,7 +403,7 @@ fn no_inbox_of_an_instance_outlives_it_for_long() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let states = [StateFolder::new()?, StateFolder::new()?];
     // An instance that is idle ends in good order, however the platform drops it.
-    for (state, arguments) in states.iter().zip([&[][..], &["--drop-idle"]]) {
+    for (state, arguments) in states.iter().zip([&[][..], &["--drop-background-work"]]) {
         let application = start_kept(&cluster, state, arguments)?;
         add(&application, "x")?.value()?;
         // On a busy machine there may be a second instance.

@@ -17,11 +17,11 @@ use std::cell::{Cell, RefCell};
 
 use bindings::exports::dayfly::replica::types::Effects;
 use bindings::exports::dayfly::replica::{
-    access, api, bursts, calls, changes, checkpoint, folding, inbox, leases, lifecycle, log_check, moving, outbox,
-    overlay,
+    access, api, bursts, calls, changes, checkpoint, folding, inbox, journal, leases, lifecycle, log_check, moving,
+    outbox, overlay,
 };
 use dayfly_core::api::{Gate, Pass};
-use dayfly_core::effect::Receipt;
+use dayfly_core::effect::{Part, Receipt};
 use dayfly_core::keys::{ClusterKeys, TokenKeys};
 use dayfly_core::replica::{KeyState, Replica};
 use dayfly_core::time::{Timestamp, Turn};
@@ -171,6 +171,20 @@ impl checkpoint::Guest for Component {
 
     fn replay(bodies: Vec<Vec<u8>>, end: bool) -> Effects {
         with_replica(|replica, turn| replica.replay(&bodies, end, turn)).into()
+    }
+}
+
+impl journal::Guest for Component {
+    fn reset() {
+        with_replica(|replica, _| replica.reset_journal());
+    }
+
+    fn take() -> Option<Vec<checkpoint::Part>> {
+        with_replica(|replica, turn| {
+            let parts = replica.take_journal()?;
+            let seal = |Part { key, chunk }| checkpoint::Part { key, chunk: replica.seal_part(chunk, turn) };
+            Some(parts.into_iter().map(seal).collect())
+        })
     }
 }
 

@@ -11,6 +11,7 @@ mod identity;
 mod inbox_check;
 mod incoming;
 mod joining;
+mod journal;
 mod leasing;
 mod members;
 mod moving;
@@ -57,6 +58,7 @@ use folding::Folding;
 use former_totals::FormerTotals;
 use identity::Spares;
 use inbox_check::InboxCheck;
+use journal::Journal;
 use leasing::Claims;
 use outage::Outage;
 pub use sealing::KeyState;
@@ -85,6 +87,7 @@ pub struct Replica {
     former_totals: FormerTotals,
     corrections: Corrections,
     outbox: Outbox,
+    journal: Journal,
     repair: Repair,
     gathering: Gathering,
     share_watch: ShareWatch,
@@ -174,6 +177,7 @@ impl Replica {
             former_totals: FormerTotals::new(config.store_bytes),
             corrections: Corrections::default(),
             outbox: Outbox::default(),
+            journal: Journal::default(),
             repair: Self::new_repair(&config),
             gathering: Gathering::default(),
             share_watch: ShareWatch::default(),
@@ -423,6 +427,7 @@ impl Replica {
             self.asleep = Some(asleep);
         }
         self.recent_roots = RecentRoots::default();
+        self.journal = Journal::default();
         (self.views, self.triggers) = (Views::new(self.config.store_bytes), Triggers::default());
         self.members = Members::new(self.config.retention_ms, self.config.skew_ms);
         self.writer = None;

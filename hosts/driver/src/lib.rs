@@ -15,6 +15,7 @@
 mod answers;
 mod backoff;
 mod driver;
+mod durability;
 mod frames;
 mod gathering;
 mod host;
@@ -31,6 +32,7 @@ mod tests;
 
 pub use backoff::Backoff;
 pub use driver::Driver;
+pub use durability::Disclosure;
 pub use host::{Effects, FrameId, Host, Now, Receipt, Timestamp, Verdict};
 pub use messages::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX};
 pub use parked::{awaits_lease, forget_lease};

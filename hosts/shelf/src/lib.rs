@@ -4,8 +4,11 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `dayfly:CLUSTER:write:STAMP` | a frame of writes, stored before the writes are answered |
+//! | `dayfly:CLUSTER:state:STAMP-delta` | a bundle of journal deltas, stored before a response reveals them |
 //! | `dayfly:CLUSTER:state:STAMP` | a bundle of checkpoint parts, which replaces earlier values |
+//! | `dayfly:CLUSTER:write:STAMP` | a frame of writes, as earlier versions stored it instead of a delta |
+//!
+//! Earlier versions read a delta as an ordinary bundle, so they can share a store with this one.
 //!
 //! Some stores refuse keys that contain `/`, which stood in the place of `:` before. Such values are read and replaced all the same.
 //!
@@ -30,7 +33,9 @@ pub use bundle::Part;
 pub const BUNDLE_BYTES_MAX: usize = 384 << 10;
 /// What stands between the parts of a key, and what did before.
 const SEPARATORS: [char; 2] = [':', '/'];
-/// How many frames of writes may stand by themselves before they are bundled.
+/// The suffix of the key of a delta.
+const DELTA_SUFFIX: &str = "-delta";
+/// How many deltas and frames of writes may accumulate before a checkpoint replaces them.
 pub const WRITES_MAX: usize = 32;
 /// A bundle, or a whole state, of at most so many bytes is cheap to write again.
 const SMALL_BYTES_MAX: usize = BUNDLE_BYTES_MAX / 2;
@@ -74,7 +79,7 @@ pub struct Shelf<V> {
 
 struct Value {
     bytes: usize,
-    /// Of a bundle: which writers it tells of, as they stand in the names of parts.
+    /// The writers that the parts of a checkpoint bundle name. `None` for a delta or a frame.
     writers: Option<BTreeSet<String>>,
 }
 
@@ -83,6 +88,8 @@ struct Value {
 pub struct Loaded {
     /// Chunks for `checkpoint.load`, each with the key of the value that it comes from.
     pub parts: Vec<(String, Vec<u8>)>,
+    /// The same for deltas, which are loaded after the parts and [`Shelf::note_version`].
+    pub deltas: Vec<(String, Vec<u8>)>,
     /// Frames for `checkpoint.replay`, to be handed in after the parts.
     pub writes: Vec<Vec<u8>>,
     /// Keys of values that are not what they should be. They are left alone.
@@ -129,9 +136,11 @@ impl<V: Values> Shelf<V> {
                     loaded.writes.push(value);
                     read.insert(key, Value { bytes, writers: None });
                 } else if let Some(parts) = bundle::decode(&value) {
-                    let writers = parts.iter().map(|part| part.writer().to_owned()).collect();
-                    loaded.parts.extend(parts.into_iter().map(|part| (key.clone(), part.chunk)));
-                    read.insert(key, Value { bytes, writers: Some(writers) });
+                    let is_delta = key.ends_with(DELTA_SUFFIX);
+                    let writers = (!is_delta).then(|| parts.iter().map(|part| part.writer().to_owned()).collect());
+                    let chunks = if is_delta { &mut loaded.deltas } else { &mut loaded.parts };
+                    chunks.extend(parts.into_iter().map(|part| (key.clone(), part.chunk)));
+                    read.insert(key, Value { bytes, writers });
                 } else {
                     loaded.broken.push(key);
                 }
@@ -159,24 +168,26 @@ impl<V: Values> Shelf<V> {
         self.replaces_all.set(true);
     }
 
-    /// The parts have been handed in, and the component gives its state this version: what changes from now on, by frames
-    /// that are replayed, too, is not in a bundle.
+    /// The parts have been handed in, and the component gives its state this version: what changes from now on, by deltas
+    /// and replayed frames too, is not in a checkpoint bundle.
     pub fn note_version(&self, version: u64) {
         self.version.set(version);
     }
 
-    /// Stores a frame of writes.
+    /// Stores parts from `journal.take` atomically, as one value.
     ///
     /// # Errors
-    /// The store fails; it may have been stored.
-    pub async fn store_write(&self, frame: &[u8]) -> Result<(), String> {
-        let key = self.fresh_key("write");
-        self.values.set(&key, frame.to_vec()).await?;
-        self.known.borrow_mut().insert(key, Value { bytes: frame.len(), writers: None });
+    /// The store fails; the value may have been stored.
+    pub async fn store_delta(&self, parts: Vec<Part>) -> Result<(), String> {
+        let (key, mut value) = (self.fresh_key("state") + DELTA_SUFFIX, Vec::new());
+        bundle::encode_whole(&mut value, parts);
+        let bytes = value.len();
+        self.values.set(&key, value).await?;
+        self.known.borrow_mut().insert(key, Value { bytes, writers: None });
         Ok(())
     }
 
-    /// Whether so many frames of writes stand by themselves that they should be bundled.
+    /// Whether so many deltas and frames have accumulated that a checkpoint should replace them.
     pub fn has_many_writes(&self) -> bool {
         self.known.borrow().values().filter(|value| value.writers.is_none()).count() >= WRITES_MAX
     }
@@ -236,7 +247,7 @@ impl<V: Values> Shelf<V> {
         Ok(stored)
     }
 
-    /// The values to replace, with so many bytes of state in all, of which so many have changed: all frames of writes, and
+    /// The values to replace, with so many bytes of state in all, of which so many have changed: all deltas and frames, and
     /// the bundles that are small beside what is written anyway. All, if too much of what is stored is out of date.
     fn merged(&self, live: usize, changed: usize) -> BTreeSet<String> {
         let known = self.known.borrow();

@@ -33,6 +33,15 @@ fn encode(dots: &Dots) -> Vec<u8> {
         .collect()
 }
 
+/// The parts that `journal.take` returns for these changes.
+fn delta(dots: &Dots) -> Vec<Part> {
+    let part = |(dot, live): (&(u8, u32), &bool)| Part {
+        key: format!("{:02x}-delta", dot.0),
+        chunk: encode(&Dots::from([(*dot, *live)])),
+    };
+    dots.iter().map(part).collect()
+}
+
 fn decode(bytes: &[u8]) -> Dots {
     let dot = |bytes: &[u8]| ((bytes[0], u32::from_le_bytes(bytes[2..].try_into().expect("4 bytes"))), bytes[1] == 1);
     bytes.chunks(6).map(dot).collect()
@@ -159,7 +168,7 @@ fn state_of(stored: &Stored) -> Dots {
     let loaded = at_once(Shelf::new(whole, "c", "reader").load()).expect("this store works");
     assert_eq!(loaded.broken, Vec::<String>::new());
     let mut dots = Dots::new();
-    for chunk in loaded.parts.iter().map(|(_, chunk)| chunk).chain(&loaded.writes) {
+    for chunk in loaded.parts.iter().chain(&loaded.deltas).map(|(_, chunk)| chunk).chain(&loaded.writes) {
         join(&mut dots, &decode(chunk));
     }
     dots
@@ -182,6 +191,7 @@ async fn live(stored: Stored, acknowledged: Rc<RefCell<Dots>>, number: u8) {
     };
     loaded.parts.iter().for_each(|(_, part)| component.join(&decode(part)));
     shelf.note_version(component.save(u64::MAX).version);
+    loaded.deltas.iter().for_each(|(_, delta)| component.join(&decode(delta)));
     loaded.writes.iter().for_each(|write| component.join(&decode(write)));
     assert_eq!(lacks(&component.dots, &before), vec![], "others bundled while it loaded");
     let mut seq = 0;
@@ -196,7 +206,7 @@ async fn live(stored: Stored, acknowledged: Rc<RefCell<Dots>>, number: u8) {
                     write.insert(live[draw(live.len() as u64) as usize], false);
                 }
                 component.join(&write);
-                if shelf.store_write(&encode(&write)).await.is_ok() {
+                if shelf.store_delta(delta(&write)).await.is_ok() {
                     join(&mut acknowledged.borrow_mut(), &write);
                 }
             }
@@ -255,7 +265,7 @@ fn a_long_life_leaves_few_values_and_little_waste() {
             write.insert((1, seq - 1), false);
         }
         component.join(&write);
-        at_once(shelf.store_write(&encode(&write))).expect("it is stored");
+        at_once(shelf.store_delta(delta(&write))).expect("it is stored");
         if shelf.has_many_writes() {
             bundled += at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
         }
@@ -353,4 +363,18 @@ fn a_bundle_that_names_a_forgotten_writer_is_replaced() {
     at_once(shelf.bundle(|since| component.save(since), retired)).expect("it is bundled");
     assert!(!shelf.has_retired(retired));
     assert_eq!(state_of(&stored), Dots::from([((2, 1), true)]));
+}
+
+#[test]
+fn frames_stored_by_an_earlier_version_are_loaded_and_replaced() {
+    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Chance(1))), fails: false };
+    let (key, write) = ("dayfly:c:write:earlier-0", Dots::from([((1, 1), true)]));
+    stored.values.borrow_mut().insert(key.to_owned(), encode(&write));
+    let shelf = Shelf::new(stored.clone(), "c", "i");
+    assert_eq!(at_once(shelf.load()).expect("the store works").writes, [encode(&write)]);
+    let mut component = Component { version: 1, cut: 5, ..Component::default() };
+    component.join(&write);
+    at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
+    assert!(!stored.values.borrow().contains_key(key));
+    assert_eq!(state_of(&stored), write);
 }

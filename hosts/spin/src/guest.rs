@@ -11,6 +11,7 @@ mod clock;
 mod drive;
 mod host;
 mod invoking;
+mod journal;
 mod life;
 mod linger;
 mod link;
@@ -51,6 +52,8 @@ mod bindings {
                 import dayfly:replica/leases@0.1.0;
                 import dayfly:replica/calls@0.1.0;
                 import dayfly:replica/log-check@0.1.0;
+                import dayfly:replica/bursts@0.1.0;
+                import dayfly:replica/journal@0.1.0;
             }
         ",
         runtime_path: "spin_sdk::wit_bindgen::rt",

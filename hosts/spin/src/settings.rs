@@ -5,7 +5,8 @@ use std::str::FromStr;
 use dayfly_amqp::{QueueType, Secret};
 use dayfly_pages::{Strangers, host_of, is_loopback};
 
-/// When a write is answered.
+/// When a write is acknowledged. With `Both` and `Store`, no other response reveals a write before
+/// the key-value store has it either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Confirm {
     /// When both have it: the key-value store and the broker.

@@ -25,7 +25,9 @@ impl Replica {
                 parts.push(Part { key, chunk: piece.chunk.encode() });
             }
         }
-        Saved { version: self.store.end_save_version(), parts }
+        // Versions are limited, and a host may call this for every read.
+        let is_current = parts.is_empty() && since != 0 && since != u64::MAX;
+        Saved { version: if is_current { since } else { self.store.end_save_version() }, parts }
     }
 
     /// Joins a stored piece.

@@ -55,7 +55,12 @@ impl Drop for Calling {
 async fn make(calling: Calling, wakes: u64, call: Call) {
     let (host, id) = (&calling.0, call.id);
     let replica = host.replica();
-    let outcome = within(CALL_MS, post(call, &replica.settings)).await;
+    // Like a response, the call reveals the write that made the trigger fire.
+    let stored = if replica.settings.confirm.by_store() { host.persist().await } else { Ok(()) };
+    let outcome = match stored {
+        Ok(()) => within(CALL_MS, post(call, &replica.settings)).await,
+        Err(reason) => Some(Err(reason)),
+    };
     let outcome = outcome.unwrap_or_else(|| Err(format!("no answer within {} s", CALL_MS / 1_000)));
     if let Err(reason) = &outcome {
         tell(&format!("call of a trigger: {reason}"));

@@ -80,8 +80,11 @@ impl Host {
         if let Some(replica) = state.replica.as_ref().filter(|_| serve_anyone) {
             state.filled_ms.get_or_insert_with(|| now_ms().saturating_sub(replica.started_ms));
         }
-        // Also those that no link takes now are stored.
-        frames.iter().for_each(|frame| state.writes.note_frame(frame.id, &frame.body));
+        if started_anew {
+            state.awaits_reload = true;
+            state.backlog.fail("the replica dropped its state after a long freeze".to_owned());
+        }
+        frames.iter().for_each(|frame| state.writes.note_frame(frame.id));
         let effects =
             dayfly_driver::Effects { frames, next_tick, serve_anyone, quiet, started_anew, replay, done_with };
         state.driver.take(effects, now());
@@ -186,7 +189,7 @@ impl Host {
     }
 
     async fn save(self: Rc<Self>) {
-        let is_stored = !self.is_store_outdated() || self.bundle().await;
+        let is_stored = self.persist().await.is_ok() && (!self.is_store_outdated() || self.bundle().await);
         self.state.borrow_mut().driver.saved(is_stored, now());
     }
 
@@ -263,8 +266,7 @@ async fn run(errand: Errand, task: Task<Guest>) {
         Task::Load => host.load().await,
         Task::Retire => host.retire().await,
         _ => {
-            host.store_writes().await;
-            if host.is_store_outdated() || host.replica().shelf.has_many_writes() {
+            if host.persist().await.is_err() || host.is_store_outdated() || host.replica().shelf.has_many_writes() {
                 host.bundle().await;
             }
         }

@@ -4,22 +4,24 @@ use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 
 use dayfly_amqp::{Names, Refusal};
-use dayfly_driver::Driver;
+use dayfly_driver::{Disclosure, Driver};
 use dayfly_shelf::Shelf;
 
 use super::answer::{Answer, refusal};
-use super::bindings::dayfly::replica::api;
+use super::bindings::dayfly::replica::outbox::Verdict;
+use super::bindings::dayfly::replica::{api, bursts};
 use super::clock::{now_ms, pause};
 use super::drive::{Guest, driver};
+use super::journal::Backlog;
 use super::life::{check_cluster_keys, no_replica};
 use super::link::BrokerConnection;
 use super::values::SpinValues;
-use super::writes::{Outcome, Write, Writes};
+use super::writes::{Write, Writes};
 use crate::session::Address;
 use crate::settings::{Confirm, Settings};
 
 /// How long the store and the broker have to take a write, in milliseconds.
-const CONFIRM_MS: u64 = 10_000;
+pub const CONFIRM_MS: u64 = 10_000;
 
 /// An instance: a replica of its own, which is started by the first request.
 #[derive(Default)]
@@ -62,6 +64,9 @@ pub struct State {
     /// How long it took to be complete.
     pub filled_ms: Option<u64>,
     pub writes: Writes,
+    pub backlog: Backlog,
+    /// The component has dropped its state after a long freeze and has not reloaded it yet.
+    pub awaits_reload: bool,
     pub link: Option<BrokerConnection>,
     pub is_connecting: bool,
     /// The last attempt to make a link failed.
@@ -93,6 +98,8 @@ impl Default for State {
             calls: 0,
             filled_ms: None,
             writes: Writes::default(),
+            backlog: Backlog::default(),
+            awaits_reload: false,
             link: None,
             is_connecting: false,
             is_away: false,
@@ -148,39 +155,87 @@ impl Host {
         let Some((response, write)) = self.invoke(request).await else {
             return no_replica("the replica gave the request up while it waited for a lease");
         };
-        match (write, replica.settings.confirm) {
-            (None, _) | (_, Confirm::Local) => response.into(),
-            (Some(write), confirm) => match self.await_write(&write, confirm).await {
-                Ok(()) => response.into(),
-                Err(refused) => refused.with("dayfly-replica", &replica.name),
-            },
+        let Some(disclosure) = Disclosure::of(&request.method, &request.path, response.status) else {
+            return response.into();
+        };
+        match self.await_durability(disclosure, write.as_deref(), replica.settings.confirm).await {
+            Ok(()) => response.into(),
+            Err(error) => error.with("dayfly-replica", &replica.name),
         }
     }
 
-    /// Waits until a frame of writes is as safe as was asked for.
-    async fn await_write(self: &Rc<Self>, write: &Write, confirm: Confirm) -> Result<(), Answer> {
+    /// Waits until everything that a response depends on is as durable as `confirm` demands.
+    async fn await_durability(
+        self: &Rc<Self>,
+        disclosure: Disclosure,
+        write: Option<&Write>,
+        confirm: Confirm,
+    ) -> Result<(), Answer> {
+        if write.is_none() && !confirm.by_store() {
+            return Ok(());
+        }
         let until_ms = now_ms() + CONFIRM_MS;
+        self.record_changes();
+        if confirm == Confirm::Local {
+            return Ok(());
+        }
+        self.send_unawaited_writes();
+        if let Err(reason) = self.store_backlog().await
+            && confirm.by_store()
+        {
+            return Err(not_stored(disclosure, &reason));
+        }
+        match write {
+            Some(write) => self.await_frame(write, confirm, until_ms).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Publishes the replica's own writes before a response reveals them. Running peers do not read
+    /// the store, and this instance may be dropped before its write batch is due.
+    fn send_unawaited_writes(&self) {
+        let is_needed =
+            Some(self.state.borrow()).is_some_and(|it| !it.backlog.is_empty() && !it.writes.is_batch_open());
+        if is_needed {
+            self.take(bursts::send());
+            self.flush();
+        }
+    }
+
+    /// Waits until a frame is sent, and confirmed by the broker if `confirm` demands that.
+    async fn await_frame(self: &Rc<Self>, write: &Write, confirm: Confirm, until_ms: u64) -> Result<(), Answer> {
         loop {
-            self.store_writes().await;
-            match write.outcome(confirm) {
-                Outcome::Safe => return Ok(()),
-                Outcome::Open if now_ms() < until_ms => {}
-                Outcome::Open | Outcome::Unconfirmed => {
+            self.tick();
+            match write.verdict.get() {
+                _ if !confirm.by_broker() && (write.is_sent.get() || now_ms() >= until_ms) => return Ok(()),
+                Some(Verdict::Confirmed) => return Ok(()),
+                None if now_ms() < until_ms => pause(1).await,
+                None | Some(Verdict::Failed | Verdict::Unroutable) => {
                     let text = format!(
                         "{}; it is applied here and will be sent again: do not repeat it unless it may count twice",
                         self.unconfirmed()
                     );
                     return Err(refusal(503, "unconfirmed", &text));
                 }
-                Outcome::Unstored(reason) => {
-                    let text = format!(
-                        "the write is applied here but not stored: {reason}; do not repeat it unless it may count twice"
-                    );
-                    return Err(refusal(503, "unconfirmed", &text));
-                }
             }
-            pause(self.until_due_ms().min(5)).await;
-            self.tick();
+        }
+    }
+}
+
+/// The error that replaces a response whose state could not be stored.
+fn not_stored(disclosure: Disclosure, reason: &str) -> Answer {
+    match disclosure {
+        Disclosure::Acknowledgement => {
+            let text = format!(
+                "the write is applied here but not stored: {reason}; do not repeat it unless it may count twice"
+            );
+            refusal(503, "unconfirmed", &text)
+        }
+        Disclosure::Observation => {
+            let text = format!(
+                "the response depends on writes that are not stored: {reason}; nothing was applied: send it again"
+            );
+            refusal(503, "no_replica", &text).with("retry-after", "1")
         }
     }
 }

@@ -14,7 +14,7 @@ use spin_sdk::wit_bindgen::spawn;
 
 use super::answer::{Answer, refusal};
 use super::bindings::dayfly::replica::lifecycle::{self, Config};
-use super::bindings::dayfly::replica::{access, calls, checkpoint, folding};
+use super::bindings::dayfly::replica::{access, calls, checkpoint, folding, journal};
 use super::clock::{now, now_ms, pause, random};
 use super::drive::driver;
 use super::host::{Host, Replica, State};
@@ -175,6 +175,7 @@ impl Host {
         let begun = lifecycle::start(&config).map_err(|reason| no_replica(&reason))?;
         self.take(begun.effects);
         self.take_in(loaded);
+        journal::reset();
         check_cluster_keys()?;
         {
             let mut state = self.state.borrow_mut();
@@ -192,16 +193,11 @@ impl Host {
         for key in &loaded.broken {
             tell(&format!("what is stored under {key} is broken, and was passed over"));
         }
-        for (key, part) in &loaded.parts {
-            match checkpoint::load(part) {
-                Ok(effects) => self.take(effects),
-                Err(reason) => {
-                    replica.shelf.leave(key);
-                    tell(&format!("a part of what is stored under {key} was passed over: {reason}"));
-                }
-            }
-        }
-        replica.shelf.note_version(checkpoint::save(u64::MAX).version);
+        self.load_chunks(&loaded.parts);
+        // A running replica may already have changes that no checkpoint contains.
+        let has_begun = self.state.borrow().has_begun;
+        replica.shelf.note_version(if has_begun { 0 } else { checkpoint::save(u64::MAX).version });
+        self.load_chunks(&loaded.deltas);
         if !loaded.writes.is_empty() {
             self.take(checkpoint::replay(&loaded.writes, false));
         }
@@ -215,13 +211,34 @@ impl Host {
         }
     }
 
+    /// Joins chunks, each given with the key of the value that it comes from.
+    fn load_chunks(&self, chunks: &[(String, Vec<u8>)]) {
+        for (key, chunk) in chunks {
+            match checkpoint::load(chunk) {
+                Ok(effects) => self.take(effects),
+                Err(reason) => {
+                    self.replica().shelf.leave(key);
+                    tell(&format!("a part of what is stored under {key} was passed over: {reason}"));
+                }
+            }
+        }
+    }
+
     /// Hands in what is stored once more: after a stop that outlasted the retention the component has no state.
     pub async fn load(&self) {
-        match self.replica().shelf.load().await {
+        // The backlog has changes of the dropped state, which only come back through the store. A
+        // failure is logged, and their clients have received an error.
+        let _ = self.store_backlog().await;
+        let replica = self.replica();
+        match replica.shelf.load().await {
             Ok(loaded) => self.take_in(loaded),
             // Peers have it, or the next instance.
-            Err(reason) => tell(&reason),
+            Err(reason) => {
+                replica.shelf.note_version(0);
+                tell(&reason);
+            }
         }
+        self.state.borrow_mut().awaits_reload = false;
     }
 
     /// Reads the store again once an outage of the broker is over. An instance that ended meanwhile has left its writes
@@ -240,7 +257,8 @@ impl Host {
         // A shelf of its own, so that this instance does not go on to replace the values of instances that still run.
         let loaded = Shelf::new(SpinValues::open().await?, &replica.settings.cluster, &replica.name).load().await?;
         // Parts that the component refuses are reported by each instance that starts.
-        loaded.parts.iter().filter_map(|(_, part)| checkpoint::load(part).ok()).for_each(|effects| self.take(effects));
+        let chunks = loaded.parts.iter().chain(&loaded.deltas);
+        chunks.filter_map(|(_, chunk)| checkpoint::load(chunk).ok()).for_each(|effects| self.take(effects));
         self.take(checkpoint::replay(&loaded.writes, false));
         let lease = Some(self.state.borrow()).filter(|it| it.is_ready()).and_then(|it| it.driver.awake_until_ms());
         if let Some(until_ms) = lease {
@@ -256,27 +274,38 @@ impl Host {
         self.state.borrow().has_heard || self.replica().shelf.has_retired(folding::retired)
     }
 
-    /// Stores what has changed, unless another task does; whether the store took it.
+    /// Stores a checkpoint unless another task is doing so. Returns `false` if that fails.
     pub async fn bundle(&self) -> bool {
-        if std::mem::replace(&mut self.state.borrow_mut().is_bundling, true) {
-            return true;
+        let is_bundling = self.state.borrow().is_bundling;
+        is_bundling || self.checkpoint().await.inspect_err(|reason| tell(reason)).is_ok()
+    }
+
+    /// Stores a checkpoint of the present state, which replaces the stored deltas.
+    ///
+    /// # Errors
+    /// The store fails, or the component lacks the state that the checkpoint would replace.
+    pub async fn checkpoint(&self) -> Result<(), String> {
+        while std::mem::replace(&mut self.state.borrow_mut().is_bundling, true) {
+            pause(1).await;
         }
-        let bundling = Bundling(self);
+        let _bundling = Bundling(self);
+        if self.state.borrow().awaits_reload {
+            return Err("the replica has not reloaded its state after a long freeze yet".to_owned());
+        }
         self.state.borrow_mut().has_heard = false;
-        let replica = self.replica();
         let save = |since| {
             let saved = checkpoint::save(since);
-            let part = |part: checkpoint::Part| Part { key: part.key, chunk: part.chunk };
-            Saved { version: saved.version, parts: saved.parts.into_iter().map(part).collect() }
+            Saved { version: saved.version, parts: shelved(saved.parts) }
         };
-        let bundled = replica.shelf.bundle(save, folding::retired).await;
-        drop(bundling);
-        if let Err(reason) = &bundled {
-            self.state.borrow_mut().has_heard = true;
-            tell(reason);
-        }
-        bundled.is_ok()
+        let bundled = self.replica().shelf.bundle(save, folding::retired).await;
+        self.state.borrow_mut().has_heard |= bundled.is_err();
+        bundled.map(drop)
     }
+}
+
+/// Converts the component's parts to those of the store.
+pub fn shelved(parts: Vec<checkpoint::Part>) -> Vec<Part> {
+    parts.into_iter().map(|checkpoint::Part { key, chunk }| Part { key, chunk }).collect()
 }
 
 /// What the variables say.
@@ -339,8 +368,7 @@ async fn tend(tending: Tending) {
         host.hear();
         host.note_alarm();
         host.catch_up_after_outage();
-        host.store_writes().await;
-        if host.replica().shelf.has_many_writes() {
+        if host.store_backlog().await.is_ok() && host.replica().shelf.has_many_writes() {
             host.bundle().await;
         }
         let idle_max_ms = host.replica().settings.idle_ms;

@@ -1,0 +1,80 @@
+//! Deltas of the state, for a host that stores every change before a response reveals it.
+//!
+//! A delta is found by comparing the state with its earlier self, so no code that writes or joins
+//! has to report to the journal. An entry never changes under its dot, which leaves two kinds of
+//! change: a dot is seen for the first time, or it dies.
+
+use std::collections::BTreeMap;
+
+use super::Replica;
+use crate::effect::Part;
+use crate::ids::digest::Digest;
+use crate::ids::dot::WriterId;
+use crate::ids::intervals::{DotSet, Intervals};
+use crate::store::{Range, Store};
+
+/// The largest delta, in frames. It leaves room for the largest write and what accompanies it.
+const DELTA_MAX_FRAMES: usize = 4;
+
+/// The state as of the last delta, without its values.
+#[derive(Debug, Default)]
+pub(super) struct Journal {
+    digest: Option<Digest>,
+    save_version: u64,
+    writers: BTreeMap<WriterId, Reported>,
+}
+
+/// The dots of one writer that deltas have covered.
+#[derive(Debug, Default)]
+struct Reported {
+    seen: Intervals,
+    dead: Intervals,
+}
+
+impl Replica {
+    /// Makes the next delta start from the present state.
+    pub fn reset_journal(&mut self) {
+        self.journal.advance(&mut self.store);
+    }
+
+    /// Returns the changes since the last call as one unsealed part per writer, or `None` if they
+    /// are so large that the host should store a checkpoint instead.
+    pub fn take_journal(&mut self) -> Option<Vec<Part>> {
+        let dots = self.journal.advance(&mut self.store);
+        let max_bytes = DELTA_MAX_FRAMES * self.frame_max_bytes();
+        if self.store.cut_down(Range::ALL, Some(&dots), max_bytes).nth(1).is_some() {
+            return None;
+        }
+        let part = |(writer, seqs): (WriterId, Intervals)| Part {
+            key: format!("{:032x}-delta", { writer.0 }),
+            chunk: self.store.extract(&DotSet::from_iter([(writer, seqs)])).encode(),
+        };
+        Some(dots.into_iter().map(part).collect())
+    }
+}
+
+impl Journal {
+    /// Returns the dots that were first seen, or died, since the last call.
+    fn advance(&mut self, store: &mut Store) -> DotSet {
+        let mut changed = DotSet::default();
+        if self.digest.replace(store.root()) == Some(store.root()) {
+            return changed;
+        }
+        for (_, range) in store.changed_since(self.save_version) {
+            let writer = range.low.writer;
+            let (Some((low, high)), Some(seen)) = (range.span_of(writer), store.seen(writer)) else { continue };
+            let seen = seen.clip(low, high);
+            let live = store.entries_within(writer, low, high).map(|entry| store.dot(entry).seq.0);
+            let dead = seen.subtract(&live.map(|seq| (seq, seq)).collect());
+            let reported = self.writers.entry(writer).or_default();
+            for (present, reported) in [(seen, &mut reported.seen), (dead, &mut reported.dead)] {
+                let added = present.subtract(reported);
+                reported.extend(&added);
+                changed.extend_writer(writer, &added);
+            }
+        }
+        self.writers.retain(|writer, _| store.seen(*writer).is_some());
+        self.save_version = store.end_save_version();
+        changed
+    }
+}

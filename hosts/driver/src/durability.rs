@@ -1,0 +1,39 @@
+//! Which responses must wait for the checkpoint store, on a host that confirms writes as stored.
+//!
+//! Such a response is held until the store has the whole state that it was computed from. That
+//! covers the client's own write, all earlier dots of its writer, the writes that the replica made
+//! on its own, and those that it received from peers.
+
+/// Why a response must wait until the state is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Disclosure {
+    /// It acknowledges a write, even one that had nothing to change. If the store fails, the
+    /// write remains applied.
+    Acknowledgement,
+    /// It reveals data: by a value, a session token, or an error such as "no such key". If the
+    /// store fails, the client can safely send the request again.
+    Observation,
+}
+
+impl Disclosure {
+    /// Classifies the response to a request. Returns `None` if it does not depend on any write.
+    ///
+    /// ```
+    /// use dayfly_driver::Disclosure;
+    ///
+    /// assert_eq!(Disclosure::of("POST", "/v1/batch", 200), Some(Disclosure::Acknowledgement));
+    /// assert_eq!(Disclosure::of("POST", "/v1/batch", 409), Some(Disclosure::Observation));
+    /// assert_eq!(Disclosure::of("POST", "/v1/read", 200), Some(Disclosure::Observation));
+    /// assert_eq!(Disclosure::of("GET", "/v1/data/orset/k", 404), Some(Disclosure::Observation));
+    /// assert_eq!(Disclosure::of("GET", "/v1/data/orset/k", 503), None);
+    /// assert_eq!(Disclosure::of("GET", "/v1/status", 200), None);
+    /// ```
+    pub fn of(method: &str, path: &str, status: u16) -> Option<Self> {
+        // Health checks must keep working while the store is down.
+        if status >= 500 || matches!(path, "/v1/status" | "/v1/members" | "/v1/openapi.json") {
+            return None;
+        }
+        let is_read = matches!(method, "GET" | "HEAD" | "OPTIONS") || path == "/v1/read";
+        Some(if is_read || status >= 300 { Self::Observation } else { Self::Acknowledgement })
+    }
+}

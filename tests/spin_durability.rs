@@ -1,0 +1,220 @@
+//! Whatever a response from Spin acknowledges or reveals is in the key-value store by then.
+//!
+//! Each test runs on the emulator, which drops instances as Spin 4.0 does, and on the real Spin if
+//! `DAYFLY_SPIN` names one.
+
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+
+use anyhow::{Context, Result, ensure};
+use dayfly_conformance::http::Answer;
+use dayfly_tests::application::{Application, Platform, StateFolder};
+use dayfly_tests::node::{Node, fresh_cluster};
+use dayfly_tests::patience::await_that;
+use serde_json::{Value, json};
+
+use super::{PATIENCE, by_line, line_to_broker};
+
+const ADS: &str = "/v1/data/orset/ads";
+const SHOWN: &str = "/v1/data/gcounter/shown";
+
+#[test]
+fn a_confirmed_write_is_stored_with_the_trigger_write_before_it() -> Result<()> {
+    on_each_platform(|deployment| {
+        let application = deployment.start("5")?;
+        fire_trigger(&application)?;
+        let written = application.post("/v1/data/gcounter/later", &json!({"increment": 1}))?;
+        let stored = deployment.recover(application)?;
+        ensure!(read_after(&stored, ADS, &written)?.value()? == json!(["lime"]));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_trigger_write_is_stored_before_a_long_poll_reveals_it() -> Result<()> {
+    on_each_platform(|deployment| {
+        let application = deployment.start("4")?;
+        let read = fire_trigger(&application)?;
+        let stored = deployment.recover(application)?;
+        ensure!(read_after(&stored, ADS, &read)?.value()? == json!(["lime"]));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_confirmed_decrement_is_stored_with_its_lease() -> Result<()> {
+    on_each_platform(|deployment| {
+        const SEATS: &str = "/v1/data/bcounter/seats";
+        let application = deployment.start("2")?;
+        application.post(SEATS, &json!({"increment": 5}))?.value()?;
+        let written = application.post(SEATS, &json!({"decrement": 1}))?;
+        let stored = deployment.recover(application)?;
+        ensure!(read_after(&stored, SEATS, &written)?.value()? == json!(4));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_confirmed_write_is_stored_with_the_earlier_writes_of_an_inherited_writer() -> Result<()> {
+    on_each_platform(|deployment| {
+        let application = deployment.start("10000")?;
+        let node = deployment.node()?;
+        application.begin_linger(120)?;
+        await_that("the node knows the instance", || has_member(&node.client()?.get("/v1/members")?, "spin", "awake"))?;
+        post(&node, ADS, &json!({"add": ["kiwi"]}))?;
+        node.leave()?;
+        // The node hands its writer over as it leaves. Reading the members stores nothing.
+        await_that("the node has left", || has_member(&application.get("/v1/members")?, "native", "gone"))?;
+        let written = application.post(ADS, &json!({"add": ["lime"]}))?;
+        ensure!(written.value()? == json!(["kiwi", "lime"]));
+        let stored = deployment.recover(application)?;
+        ensure!(read_after(&stored, ADS, &written)?.value()? == json!(["kiwi", "lime"]));
+        Ok(())
+    })
+}
+
+#[test]
+fn writes_of_peers_are_stored_before_a_read_reveals_them() -> Result<()> {
+    on_each_platform(|deployment| {
+        let node = deployment.node()?;
+        // More than a delta holds, so the bootstrap is stored as a checkpoint.
+        let value = json!("x".repeat(50_000));
+        let registers = (0..10).map(|number| format!("/v1/data/lwwregister/{number}"));
+        registers.clone().try_for_each(|path| post(&node, &path, &json!({"set": value})).map(drop))?;
+        let written = post(&node, ADS, &json!({"add": ["kiwi"]}))?;
+        let application = deployment.start("10000")?;
+        application.begin_linger(120)?;
+        await_that("the set has arrived", || Ok(read_after(&application, ADS, &written)?.status == 200))?;
+        ensure!(node.client()?.send("DELETE", ADS, &[], b"")?.status < 300);
+        await_that("the deletion has arrived", || Ok(application.get(ADS)?.status == 404))?;
+        let stored = deployment.recover(application)?;
+        ensure!(read_after(&stored, ADS, &written)?.status == 404);
+        for path in registers {
+            ensure!(stored.get(&path)?.value()? == value, "{path} has another value");
+        }
+        node.kill()
+    })
+}
+
+#[test]
+fn a_write_of_a_peer_is_stored_before_a_stream_reveals_it() -> Result<()> {
+    on_each_platform(|deployment| {
+        let (node, application) = (deployment.node()?, deployment.start("128")?);
+        let address = application.url().trim_start_matches("http://");
+        let mut stream = TcpStream::connect(address)?;
+        stream.set_read_timeout(Some(PATIENCE))?;
+        write!(stream, "GET {SHOWN} HTTP/1.1\r\nhost: {address}\r\naccept: text/event-stream\r\n\r\n")?;
+        let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
+        ensure!(lines.any(|line| line.starts_with("data:")), "the stream did not begin");
+        post(&node, SHOWN, &json!({"increment": 7}))?;
+        ensure!(lines.any(|line| line.contains("\"value\":7")), "the stream did not report the write");
+        ensure!(deployment.recover(application)?.get(SHOWN)?.value()? == json!(7));
+        node.kill()
+    })
+}
+
+/// Only on the emulator, whose store can be made to fail by moving its directory.
+#[test]
+fn while_the_store_fails_no_read_reveals_an_unstored_write() -> Result<()> {
+    let deployment = Deployment::new(Platform::Ours)?;
+    let application = Application::start_in_cluster(
+        Platform::Ours,
+        &deployment.cluster,
+        &deployment.state,
+        &[("idle_ms", "60000")],
+        &["--idle-ms", "120000"],
+    )?;
+    let increment = || application.post(SHOWN, &json!({"increment": 1}));
+    increment()?.value()?;
+    let (directory, moved) = (deployment.state.state(), deployment.state.state().with_extension("moved"));
+    fs::rename(&directory, &moved)?;
+    ensure!(application.get(SHOWN)?.value()? == json!(1), "stored data is readable");
+    ensure!(increment()?.code()? == "unconfirmed");
+    let read = application.get(SHOWN)?;
+    ensure!(read.status == 503 && read.code()? == "no_replica" && read.header("retry-after").is_some(), "{read:?}");
+    application.status()?;
+    fs::rename(&moved, &directory)?;
+    await_that("the write is stored", || Ok(application.get(SHOWN)?.status == 200))?;
+    ensure!(deployment.recover(application)?.get(SHOWN)?.value()? == json!(2));
+    Ok(())
+}
+
+/// One application's cluster and key-value store.
+struct Deployment {
+    platform: Platform,
+    cluster: String,
+    state: StateFolder,
+}
+
+impl Deployment {
+    fn new(platform: Platform) -> Result<Self> {
+        Ok(Self { platform, cluster: fresh_cluster("spin"), state: StateFolder::new()? })
+    }
+
+    /// Starts the application, whose instances are replaced after so many requests.
+    fn start(&self, requests: &str) -> Result<Application> {
+        let arguments = self.platform.recycling_after(requests);
+        Application::start_in_cluster(self.platform, &self.cluster, &self.state, &[], &arguments)
+    }
+
+    fn node(&self) -> Result<Node> {
+        let node = Node::start(&self.cluster, "node", &[])?;
+        node.await_ready()?;
+        Ok(node)
+    }
+
+    /// Kills the application and restarts it without a broker. It then has nothing but the store:
+    /// no peer repairs it, and no trigger fires again.
+    fn recover(&self, application: Application) -> Result<Application> {
+        application.kill()?;
+        let line = line_to_broker()?;
+        line.cut();
+        let broker = by_line(&line)?;
+        let mut variables: Vec<(&str, &str)> = broker.iter().map(|(name, value)| (*name, &**value)).collect();
+        variables.push(("cluster", &self.cluster));
+        Application::start_with(self.platform, &self.state, &variables, &[])
+    }
+}
+
+fn on_each_platform(test: impl Fn(&Deployment) -> Result<()>) -> Result<()> {
+    let mut platforms = [Platform::Ours, Platform::Real].into_iter().filter(|platform| platform.absence().is_none());
+    platforms.try_for_each(|platform| test(&Deployment::new(platform)?).with_context(|| format!("on {platform:?}")))
+}
+
+/// Has a trigger remove `kiwi` from the ads, in four requests. Returns the read that revealed it.
+fn fire_trigger(application: &Application) -> Result<Answer> {
+    application.post(ADS, &json!({"add": ["kiwi", "lime"]}))?.value()?;
+    let trigger = json!({
+        "when": {"type": "gcounter", "key": "shown", "until": 1},
+        "write": [
+            {"type": "orset", "key": "ads", "remove": ["kiwi"]},
+            {"type": "gcounter", "key": "withdrawn", "increment": 1},
+        ],
+    });
+    let defined = application.client()?.send("PUT", "/v1/triggers/kiwi", &[], trigger.to_string().as_bytes())?;
+    ensure!(defined.status == 204, "{defined:?}");
+    application.post(SHOWN, &json!({"increment": 1}))?.value()?;
+    let wait = [("prefer".to_owned(), b"wait=30".to_vec())];
+    let read = application.client()?.send("GET", "/v1/data/gcounter/withdrawn?until=1", &wait, b"")?;
+    ensure!(read.value()? == json!(1), "{read:?}");
+    Ok(read)
+}
+
+/// Reads with the session token of an earlier response.
+fn read_after(application: &Application, path: &str, earlier: &Answer) -> Result<Answer> {
+    let token = earlier.header("dayfly-context").with_context(|| format!("no session token: {earlier:?}"))?;
+    application.client()?.send("GET", path, &[("dayfly-after".to_owned(), token.into())], b"")
+}
+
+fn has_member(members: &Answer, host: &str, state: &str) -> Result<bool> {
+    let members = members.json()?;
+    let members = members["members"].as_array().context("no members")?;
+    Ok(members.iter().any(|member| member["host"] == host && member["state"] == state))
+}
+
+fn post(node: &Node, path: &str, body: &Value) -> Result<Answer> {
+    let answer = node.client()?.send("POST", path, &[], body.to_string().as_bytes())?;
+    ensure!(answer.status == 200, "{answer:?}");
+    Ok(answer)
+}
