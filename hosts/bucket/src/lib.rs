@@ -3,20 +3,33 @@
 
 mod credentials;
 mod provider;
+mod transient;
 mod transport;
 
 use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::fmt;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dayfly_engine::broker::BoxFuture;
-use dayfly_engine::{Objects, VaultError};
+use dayfly_engine::{LEAVE_PATIENCE, Objects, SystemWorld, VaultError, World};
 use object_store::path::Path;
 use object_store::{Error, GetOptions, ObjectStore, ObjectStoreExt};
+use tokio::time::{Instant, sleep};
+use tracing::warn;
 
 pub use self::credentials::Credentials;
+use self::transient::Transient;
 use self::transport::ExpectedBytes;
+
+/// How long a request is retried after transient failures. This is the longest time that a caller
+/// waits for the store, at shutdown. Callers with less time apply their own deadline.
+const RETRY_TIME: Duration = LEAVE_PATIENCE;
+/// The pause between attempts doubles from the first value to the second. The cap is low, so that a
+/// store that recovers shortly before a caller's deadline is still tried.
+const BACKOFF_MS: (u64, u64) = (50, 500);
 
 /// The objects of a cluster in a bucket.
 #[derive(Debug)]
@@ -24,6 +37,8 @@ pub struct Bucket {
     store: Box<dyn ObjectStore>,
     folder: Path,
     url: String,
+    /// The failure of the latest attempt, if it was transient.
+    outage: Mutex<Option<VaultError>>,
 }
 
 impl Bucket {
@@ -48,17 +63,51 @@ impl Bucket {
         let folder = Path::parse(prefix).map_err(|_| malformed())?.join(cluster);
         let store = provider::open(scheme, bucket).ok_or_else(malformed)?;
         let store = store.map_err(|reason| format!("cannot be used: {reason}"))?;
-        Ok(Self { store, url: format!("{scheme}://{bucket}/{folder}"), folder })
+        Ok(Self { store, url: format!("{scheme}://{bucket}/{folder}"), folder, outage: Mutex::default() })
     }
 
     fn path(&self, key: String) -> Path {
         self.folder.clone().join(key)
     }
 
-    fn failed(&self, what: &str, error: &Error) -> VaultError {
+    /// Makes a request, and retries transient failures for [`RETRY_TIME`]. Every request is safe to
+    /// repeat, because a key is only ever written with the same bytes. `what` continues the
+    /// bucket's URL in an error message.
+    async fn retry<T, F>(&self, what: &str, request: impl Fn() -> F) -> Result<T, VaultError>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let (deadline, mut backoff_ms) = (Instant::now() + RETRY_TIME, BACKOFF_MS.0);
+        loop {
+            let (failure, is_transient) = match request().await {
+                Ok(response) => {
+                    *self.lock_outage() = None;
+                    return Ok(response);
+                }
+                Err(error) => self.describe(what, &error),
+            };
+            let earlier = std::mem::replace(&mut *self.lock_outage(), is_transient.then(|| failure.clone()));
+            if !is_transient || Instant::now() >= deadline {
+                return Err(failure);
+            }
+            if earlier.is_none() {
+                warn!("{}; retrying for up to {} s", failure.0, RETRY_TIME.as_secs());
+            }
+            // Jitter keeps replicas that were throttled together from retrying together.
+            sleep(Duration::from_millis(backoff_ms - SystemWorld.random_u64() % (backoff_ms / 2))).await;
+            backoff_ms = (2 * backoff_ms).min(BACKOFF_MS.1);
+        }
+    }
+
+    /// Returns the message for a failed attempt, and whether the failure is transient.
+    fn describe(&self, what: &str, error: &Error) -> (VaultError, bool) {
         // The outer errors add the key and the time taken, which would make news of each failure.
         let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last().unwrap_or(error);
-        VaultError(format!("{self} {what}: {}", explained(&cause.to_string())))
+        (VaultError(format!("{self} {what}: {}", explained(&cause.to_string()))), cause.is::<Transient>())
+    }
+
+    fn lock_outage(&self) -> MutexGuard<'_, Option<VaultError>> {
+        self.outage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -88,37 +137,49 @@ impl fmt::Display for Bucket {
 impl Objects for Bucket {
     fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, VaultError>> {
         Box::pin(async move {
-            let listed = self.store.list_with_delimiter(Some(&self.folder)).await;
-            let objects = listed.map_err(|error| self.failed("cannot be listed", &error))?.objects;
+            let list = || self.store.list_with_delimiter(Some(&self.folder));
+            let objects = self.retry("cannot be listed", list).await?.objects;
             Ok(objects.iter().filter_map(|it| Some((it.location.filename()?.to_owned(), it.size as usize))).collect())
         })
     }
 
     fn get(&self, key: String, bytes: usize) -> BoxFuture<'_, Result<Option<Bytes>, VaultError>> {
         Box::pin(async move {
-            let mut options = GetOptions::default();
-            options.extensions.insert(ExpectedBytes(bytes));
-            match async { self.store.get_opts(&self.path(key), options).await?.bytes().await }.await {
-                Ok(body) => Ok(Some(body)),
-                Err(Error::NotFound { .. }) => Ok(None),
-                Err(error) => Err(self.failed("cannot be read", &error)),
-            }
+            let path = self.path(key);
+            let get = || async {
+                let mut options = GetOptions::default();
+                options.extensions.insert(ExpectedBytes(bytes));
+                match self.store.get_opts(&path, options).await {
+                    Ok(found) => found.bytes().await.map(Some),
+                    Err(Error::NotFound { .. }) => Ok(None),
+                    Err(error) => Err(error),
+                }
+            };
+            self.retry("cannot be read", get).await
         })
     }
 
     fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), VaultError>> {
         Box::pin(async move {
-            let put = self.store.put(&self.path(key), body.into()).await;
-            put.map(drop).map_err(|error| self.failed("cannot be written", &error))
+            let path = self.path(key);
+            self.retry("cannot be written", || self.store.put(&path, body.clone().into())).await.map(drop)
         })
     }
 
     fn delete(&self, key: String) -> BoxFuture<'_, Result<(), VaultError>> {
         Box::pin(async move {
-            match self.store.delete(&self.path(key)).await {
-                Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
-                Err(error) => Err(self.failed("does not delete", &error)),
-            }
+            let path = self.path(key);
+            let delete = || async {
+                match self.store.delete(&path).await {
+                    Err(Error::NotFound { .. }) => Ok(()),
+                    outcome => outcome,
+                }
+            };
+            self.retry("does not delete", delete).await
         })
+    }
+
+    fn outage(&self) -> Option<VaultError> {
+        self.lock_outage().clone()
     }
 }

@@ -1,11 +1,10 @@
 //! The stores of the clouds. Each is given its credentials: without any, `object_store` would ask the cloud's metadata address.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use object_store::aws::{AmazonS3Builder, AwsCredential};
-use object_store::{BackoffConfig, CredentialProvider, ObjectStore, RetryConfig};
+use object_store::{CredentialProvider, ObjectStore, RetryConfig};
 use ureq::http::Uri;
 
 use crate::credentials::Credentials;
@@ -16,12 +15,11 @@ pub(crate) const FORMS: &str = match cfg!(feature = "all-clouds") {
     false => "must name a bucket as s3://BUCKET/PREFIX",
 };
 
-/// Few and soon: clients may be waiting, and a replica repeats a save that failed.
-const RETRY: RetryConfig = RetryConfig {
-    backoff: BackoffConfig { init_backoff: Duration::from_millis(50), max_backoff: Duration::from_secs(1), base: 3.0 },
-    max_retries: 3,
-    retry_timeout: Duration::from_secs(8),
-};
+/// Disables the retries of `object_store`. `Bucket` retries instead, which signs each attempt with
+/// current credentials, covers more error codes and can report the cause while it is still trying.
+fn no_retries() -> RetryConfig {
+    RetryConfig { max_retries: 0, ..RetryConfig::default() }
+}
 
 type Opened = Result<Box<dyn ObjectStore>, Box<dyn std::error::Error>>;
 
@@ -50,7 +48,7 @@ fn s3(bucket: &str) -> Opened {
         .with_credentials(Arc::new(FoundCredentials))
         // Not every store has it.
         .with_disable_bulk_delete(true)
-        .with_retry(RETRY)
+        .with_retry(no_retries())
         .with_http_connector(Transport::new(variable("AWS_CA_BUNDLE"))?);
     let builder = match endpoint("AWS_ENDPOINT_URL_S3")?.or(endpoint("AWS_ENDPOINT_URL")?) {
         Some(endpoint) => builder.with_endpoint(endpoint),
@@ -66,7 +64,7 @@ fn google(bucket: &str) -> Opened {
     let builder = object_store::gcp::GoogleCloudStorageBuilder::new()
         .with_bucket_name(bucket)
         .with_service_account_path(variable("GOOGLE_APPLICATION_CREDENTIALS").ok_or(missing)?);
-    Ok(Box::new(builder.with_retry(RETRY).with_http_connector(Transport::new(None)?).build()?))
+    Ok(Box::new(builder.with_retry(no_retries()).with_http_connector(Transport::new(None)?).build()?))
 }
 
 #[cfg(feature = "all-clouds")]
@@ -79,7 +77,7 @@ fn azure(container: &str) -> Opened {
     if let Some(endpoint) = endpoint("AZURE_STORAGE_SERVICE_ENDPOINT")? {
         builder = builder.with_endpoint(endpoint);
     }
-    Ok(Box::new(builder.with_retry(RETRY).with_http_connector(Transport::new(None)?).build()?))
+    Ok(Box::new(builder.with_retry(no_retries()).with_http_connector(Transport::new(None)?).build()?))
 }
 
 pub(crate) fn variable(name: &str) -> Option<String> {

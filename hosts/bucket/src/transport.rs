@@ -1,5 +1,6 @@
 //! HTTP for `object_store`, by the client that the program has already. Its own would bring a second one, and a second TLS.
 
+use std::error::Error;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -9,9 +10,11 @@ use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
-use ureq::http::{Method, Request};
+use ureq::http::{Method, Request, Response};
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, AsSendBody};
+
+use crate::transient::{Transient, is_transient};
 
 /// How long a request may take, and for how many bytes it gets a second more.
 const REQUEST_MAX: Duration = Duration::from_secs(5);
@@ -46,7 +49,7 @@ impl Transport {
         Ok(Self { remote: config().build().into(), local: config().proxy(None).build().into() })
     }
 
-    fn send(&self, request: Request<impl AsSendBody>, sent_bytes: usize) -> Result<HttpResponse, ureq::Error> {
+    fn send(&self, request: Request<impl AsSendBody>, sent_bytes: usize) -> Result<Response<Vec<u8>>, ureq::Error> {
         let host = request.uri().host().unwrap_or_default().trim_matches(['[', ']']);
         let is_local = host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
         let agent = if is_local { &self.local } else { &self.remote };
@@ -55,7 +58,7 @@ impl Transport {
         let (head, mut body) =
             agent.run(agent.configure_request(request).timeout_global(Some(limit)).build())?.into_parts();
         let body = body.with_config().limit((expected + UNEXPECTED_BYTES_MAX) as u64).read_to_vec()?;
-        Ok(HttpResponse::from_parts(head, body.into()))
+        Ok(Response::from_parts(head, body))
     }
 }
 
@@ -82,12 +85,19 @@ impl HttpService for Transport {
             Method::PUT | Method::POST => transport.send(Request::from_parts(head, &body[..]), body.len()),
             _ => transport.send(Request::from_parts(head, ()), 0),
         });
-        let reason = match sent.await.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))? {
-            Ok(response) => return Ok(response),
-            Err(ureq::Error::Timeout(_)) => format!("{host} does not answer in time"),
-            Err(error) => format!("{host} cannot be reached ({error})"),
-        };
-        // The kind that is always tried again: a key only ever gets the same bytes, so each request may be repeated.
-        Err(HttpError::new_boxed(HttpErrorKind::Request, reason.into()))
+        let cause: Box<dyn Error + Send + Sync> =
+            match sent.await.map_err(|error| HttpError::new(HttpErrorKind::Unknown, error))? {
+                Ok(response) => match Transient::of_response(response.status(), response.body()) {
+                    Some(transient) => transient.into(),
+                    None => return Ok(response.map(Into::into)),
+                },
+                Err(ureq::Error::Timeout(_)) => Transient(format!("{host} does not answer in time")).into(),
+                Err(error) => {
+                    let reason = format!("{host} cannot be reached ({error})");
+                    if is_transient(&error) { Transient(reason).into() } else { reason.into() }
+                }
+            };
+        // `object_store` passes this kind on without retrying.
+        Err(HttpError::new_boxed(HttpErrorKind::Unknown, cause))
     }
 }

@@ -40,6 +40,11 @@ pub trait Objects: fmt::Display + Send + Sync {
     fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), VaultError>>;
     /// Deletes an object, if it is there.
     fn delete(&self, key: String) -> BoxFuture<'_, Result<(), VaultError>>;
+    /// The transient failure of the latest attempt, for an implementation that retries. A caller
+    /// whose deadline passes during the retries reports this as the cause.
+    fn outage(&self) -> Option<VaultError> {
+        None
+    }
 }
 
 /// Tries each kind of request that a replica makes.

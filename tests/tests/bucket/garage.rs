@@ -45,6 +45,11 @@ impl Garage {
         Ok(garage)
     }
 
+    /// Its host and port.
+    pub fn address(&self) -> &str {
+        self.endpoint.trim_start_matches("http://")
+    }
+
     /// The environment of its clients.
     pub fn variables(&self) -> [(&str, &str); 5] {
         [

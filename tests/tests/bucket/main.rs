@@ -1,6 +1,8 @@
 //! What docs/object-store.md promises, on the real programs, a real RabbitMQ and a real S3-compatible server.
 
 mod garage;
+mod proxy;
+mod transient;
 
 use std::process::{Command, Stdio};
 use std::thread;

@@ -15,6 +15,7 @@ use crate::checkpoint::VaultError;
 use crate::contract;
 use crate::instance::unfit;
 use crate::lost::CallError;
+use crate::options::Lease;
 use crate::replica::LEAVE_PATIENCE;
 
 /// A save repeats the one before, and so supersedes it, unless that is longer than twice the changes and so many bytes.
@@ -176,20 +177,29 @@ impl Drive {
 
     /// Saves and tidies before a freeze or an end, for a bounded time. What is not done by then goes on after the thaw.
     pub(super) async fn save_archive(&mut self, objects: &Arc<dyn Objects>) -> Result<(), End> {
-        let patience = match (self.driver.is_leaving(), &self.storing.outcome) {
-            (true, _) => LEAVE_PATIENCE,
-            (false, Some(Err(_))) => FAILING_PATIENCE,
-            (false, _) => FREEZE_PATIENCE,
+        // A host suspends a standing replica only to shut down and keep the inbox.
+        let is_shutdown = self.driver.is_leaving() || matches!(self.options.lease, Lease::Standing { .. });
+        let patience = match &self.storing.outcome {
+            _ if is_shutdown => LEAVE_PATIENCE,
+            // A frozen replica would not begin the save that these clients wait for.
+            _ if self.storing.is_awaited() => Duration::from_millis(self.options.confirm_ms),
+            Some(Err(_)) => FAILING_PATIENCE,
+            Some(Ok(())) | None => FREEZE_PATIENCE,
         };
         let until = Instant::now() + patience;
         let Ok(saved) = timeout_at(until, self.save_to_the_end()).await else {
-            let error = VaultError(format!("{objects} cannot be written: no answer in time"));
+            let timed_out = || VaultError(format!("{objects} cannot be written: no answer in time"));
+            let error = objects.outage().unwrap_or_else(timed_out);
             self.note_vault_error(&error);
             self.storing.outcome = Some(Err(error));
             return Ok(());
         };
         saved?;
         self.want_tidying();
+        if !is_shutdown && objects.outage().is_some() {
+            // Nothing is lost by tidying later, and the next request waits for this freeze.
+            return Ok(());
+        }
         loop {
             self.tidy_if_due()?;
             let Some(archived) = self.archived.as_mut().filter(|it| it.errand.is_some()) else { return Ok(()) };

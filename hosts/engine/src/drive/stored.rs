@@ -38,6 +38,13 @@ pub(super) struct Storing {
     waiting: Vec<oneshot::Sender<Result<(), VaultError>>>,
 }
 
+impl Storing {
+    /// Whether a client still waits for a save that has not begun.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.waiting.iter().any(|waiting| !waiting.is_closed())
+    }
+}
+
 /// Waits for the vault; forever, if it has nothing to do.
 pub(super) async fn saved(saving: Option<&mut Saving>) -> (u64, Result<(), VaultError>) {
     match saving {
@@ -133,7 +140,7 @@ impl Drive {
         let ((answer, answered), (waiting, stored)) = (oneshot::channel::<Response>(), oneshot::channel());
         self.storing.waiting.push(waiting);
         let until = Instant::now() + Duration::from_millis(self.options.confirm_ms);
-        let name = self.attachment.name.clone();
+        let (name, objects) = (self.attachment.name.clone(), self.options.objects.clone());
         tokio::spawn(async move {
             let Ok(response) = answered.await else { return };
             let unstored = |reason: &str| unconfirmed(&name, &format!("the write is not stored: {reason}"));
@@ -142,7 +149,10 @@ impl Drive {
                 Ok(Ok(Err(VaultError(reason)))) => unstored(&reason),
                 // The replica has ended, or started anew: the write is in doubt.
                 Ok(Err(_)) => return,
-                Err(_) => unstored("the store did not answer in time"),
+                Err(_) => match objects.and_then(|objects| objects.outage()) {
+                    Some(VaultError(reason)) => unstored(&reason),
+                    None => unstored("the store did not answer in time"),
+                },
             };
             drop(client.send(response));
         });

@@ -1,0 +1,110 @@
+//! An HTTP proxy on loopback that injects faults between a replica and Garage.
+
+use std::collections::VecDeque;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+use std::thread;
+
+use anyhow::Result;
+
+/// What happens to one request.
+#[derive(Clone, Copy, Debug)]
+pub enum Fault {
+    /// The proxy responds with this HTTP status and S3 error code.
+    Status(u16, &'static str),
+    /// The proxy closes the socket with the request unread, which resets the connection.
+    Reset,
+    /// The store handles the request, but its response is lost.
+    LostResponse,
+    /// The response ends in the middle of its body.
+    Truncated,
+    /// There is no response until the client gives up.
+    Hang,
+}
+
+/// Faults for the next requests, each with the prefix of the requests that it applies to.
+type Script = Arc<Mutex<VecDeque<(&'static str, Fault)>>>;
+
+/// A running proxy. Its threads end with the test program.
+pub struct Proxy {
+    /// The URL for `AWS_ENDPOINT_URL_S3`.
+    pub endpoint: String,
+    script: Script,
+}
+
+impl Proxy {
+    /// Starts a proxy that forwards to this host and port.
+    pub fn start(store: &str) -> Result<Self> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let proxy = Self { endpoint: format!("http://{}", listener.local_addr()?), script: Script::default() };
+        let (store, script) = (store.to_owned(), Arc::clone(&proxy.script));
+        thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                let (store, script) = (store.clone(), Arc::clone(&script));
+                thread::spawn(move || serve(client, &store, &script));
+            }
+        });
+        Ok(proxy)
+    }
+
+    /// Fails the next requests with this method, one per fault. An empty method matches all.
+    pub fn inject(&self, method: &'static str, faults: impl IntoIterator<Item = Fault>) {
+        self.script.lock().expect("no thread panicked").extend(faults.into_iter().map(|fault| (method, fault)));
+    }
+
+    /// Removes the faults that no request has met yet, and returns their number.
+    pub fn clear(&self) -> usize {
+        self.script.lock().expect("no thread panicked").drain(..).count()
+    }
+}
+
+/// Handles one request and closes the connection.
+fn serve(mut client: TcpStream, store: &str, script: &Script) -> io::Result<()> {
+    let mut start = [0; 8];
+    client.peek(&mut start)?;
+    let next =
+        script.lock().expect("no thread panicked").pop_front_if(|(method, _)| start.starts_with(method.as_bytes()));
+    let response = match next.map(|(_, fault)| fault) {
+        None => forward(&read_request(&client)?, store)?,
+        Some(Fault::Reset) => return Ok(()),
+        Some(Fault::LostResponse) => return forward(&read_request(&client)?, store).map(drop),
+        Some(Fault::Hang) => return io::copy(&mut client, &mut io::sink()).map(drop),
+        Some(Fault::Truncated) => {
+            read_request(&client)?;
+            b"HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n<List".to_vec()
+        }
+        Some(Fault::Status(status, code)) => {
+            read_request(&client)?;
+            let body = format!("<Error><Code>{code}</Code><Message>injected</Message></Error>");
+            format!("HTTP/1.1 {status} Injected\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+                .into()
+        }
+    };
+    client.write_all(&response)
+}
+
+/// Reads a request, and adds a header that makes the store close the connection after responding.
+fn read_request(client: &TcpStream) -> io::Result<Vec<u8>> {
+    let (mut reader, mut request, mut body_bytes) = (BufReader::new(client), Vec::new(), 0);
+    for line in reader.by_ref().lines() {
+        let line = line?;
+        if line.is_empty() {
+            break;
+        }
+        if let Some(length) = line.to_ascii_lowercase().strip_prefix("content-length:") {
+            body_bytes = length.trim().parse().map_err(io::Error::other)?;
+        }
+        write!(request, "{line}\r\n")?;
+    }
+    request.extend(b"connection: close\r\n\r\n");
+    reader.take(body_bytes).read_to_end(&mut request)?;
+    Ok(request)
+}
+
+fn forward(request: &[u8], store: &str) -> io::Result<Vec<u8>> {
+    let (mut store, mut response) = (TcpStream::connect(store)?, Vec::new());
+    store.write_all(request)?;
+    store.read_to_end(&mut response)?;
+    Ok(response)
+}
