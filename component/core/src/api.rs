@@ -18,6 +18,7 @@ mod page;
 mod percent;
 mod query;
 mod routes;
+mod scope;
 mod token;
 mod view;
 
@@ -56,6 +57,8 @@ pub(crate) struct Call {
     pub observed: Option<Rc<Observed>>,
     /// `idempotency-key`, on writes.
     pub once: Option<Once>,
+    /// The scope of that key, if the access token has a subject.
+    pub scope: Option<String>,
     /// `dayfly-lease`, on a write that the host asks again.
     pub claim: Option<u64>,
     pub kind: Kind,
@@ -120,6 +123,14 @@ pub(crate) enum WriteAnswer {
 /// A body where none belongs (`GET`, `DELETE`) is refused rather than ignored: who sends `{"remove": ["x"]}` with a
 /// `DELETE` did not mean to delete the whole key.
 pub(crate) fn parse(request: &Request) -> Result<Call, Refusal> {
+    if let (query, Some(scope)) = scope::split(&request.query) {
+        let call = parse_unscoped(&Request { query: query.to_owned(), ..request.clone() })?;
+        return Ok(Call { scope: Some(scope.to_owned()), ..call });
+    }
+    parse_unscoped(request)
+}
+
+fn parse_unscoped(request: &Request) -> Result<Call, Refusal> {
     let kind = routes::dispatch(request)?;
     let (after, after_read) = header::token(&request.headers, "dayfly-after")?.unzip();
     let (context, _) = header::token(&request.headers, "dayfly-context")?.unwrap_or_default();
@@ -128,7 +139,7 @@ pub(crate) fn parse(request: &Request) -> Result<Call, Refusal> {
         Kind::Write { .. } => (header::once(request)?, header::claim(&request.headers)),
         _ => (None, None),
     };
-    Ok(Call { after, after_read: after_read.flatten(), context, observed, once, claim, kind })
+    Ok(Call { after, after_read: after_read.flatten(), context, observed, once, scope: None, claim, kind })
 }
 
 #[cfg(test)]
@@ -346,6 +357,7 @@ mod tests {
             observed: None,
             claim: None,
             once: None,
+            scope: None,
             kind: Kind::Status,
         };
         assert_eq!(parse(&request("GET", "/v1/status")), Ok(plain.clone()));

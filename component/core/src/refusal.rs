@@ -141,6 +141,18 @@ impl Refusal {
         }
     }
 
+    /// Whether a request that was accepted once can get this error when it is sent again, because
+    /// time has passed or the data has changed.
+    pub(crate) fn may_follow_from_earlier_attempt(&self) -> bool {
+        match self {
+            Self::InBatch(_, inner) | Self::InField(_, inner) => inner.may_follow_from_earlier_attempt(),
+            other => matches!(
+                other,
+                Self::BadValue(_) | Self::BadContext(_) | Self::Overflow | Self::AlreadySet(_) | Self::Insufficient(_)
+            ),
+        }
+    }
+
     /// What is wrong and what to do.
     pub fn message(&self) -> String {
         match self {
@@ -186,8 +198,8 @@ impl Refusal {
             Self::AnswerTooLarge => "the values take more than 4 MiB; ask for fewer keys at a time".into(),
             Self::BadContentType => "send JSON, with content-type application/json or none".into(),
             Self::NotYet => {
-                "this replica has not yet seen what dayfly-after names, or the value has not reached until; try again, here or \
-                 elsewhere, or have it wait with prefer: wait=SECONDS".into()
+                "this replica may lack writes that the request depends on, such as those in dayfly-after, or the value has \
+                 not reached until; try again, here or elsewhere, or have it wait with prefer: wait=SECONDS".into()
             }
             Self::Busy => "too many writes wait for the broker, or its log for a snapshot; try again later".into(),
             Self::StoreFull => "the store is full; delete keys or run replicas with a larger store".into(),

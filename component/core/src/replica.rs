@@ -4,6 +4,7 @@ mod barrier;
 mod comparing;
 mod corrections;
 mod deadlines;
+mod expiry;
 mod firing;
 mod folding;
 mod former_totals;
@@ -52,7 +53,7 @@ use crate::wire::frame::Body;
 use crate::wire::tally::Tally;
 use barrier::Barrier;
 use corrections::Corrections;
-use deadlines::Deadline;
+use expiry::Collector;
 use firing::Firing;
 use folding::Folding;
 use former_totals::FormerTotals;
@@ -67,8 +68,6 @@ use watching::Watches;
 
 /// After a longer pause between calls a replica reads its inbox before it repeats any request.
 const STILL_MS: u64 = 1_000;
-/// How long after a pause it may take until all that was sent meanwhile is here.
-const CATCH_UP_MS: u64 = 3_000;
 /// How long after waking a replica sends its root: time to drain its inbox, and less than a repair of the others waits.
 const WAKE_BEAT_MS: u64 = 250;
 /// A live replica.
@@ -86,6 +85,7 @@ pub struct Replica {
     outage: Outage,
     former_totals: FormerTotals,
     corrections: Corrections,
+    collector: Collector,
     outbox: Outbox,
     journal: Journal,
     repair: Repair,
@@ -112,10 +112,6 @@ pub struct Replica {
     has_left: bool,
     /// The time of the last call. After a pause beyond the retention the replica starts anew.
     last_call: Timestamp,
-    /// When it asked to be called next; none while it is asleep.
-    wants_call: Option<Timestamp>,
-    /// It was woken, and nobody has asked it anything since.
-    is_to_catch_up: bool,
     /// Whether repair has changed the state since it was last idle.
     has_gained: bool,
     /// When to send lease and root again.
@@ -176,6 +172,7 @@ impl Replica {
             outage: Outage::default(),
             former_totals: FormerTotals::new(config.store_bytes),
             corrections: Corrections::default(),
+            collector: Collector::default(),
             outbox: Outbox::default(),
             journal: Journal::default(),
             repair: Self::new_repair(&config),
@@ -194,8 +191,6 @@ impl Replica {
             is_awake: false,
             has_left: false,
             last_call: turn.now,
-            wants_call: None,
-            is_to_catch_up: false,
             has_gained: false,
             beat_at: None,
             has_told_complete: config.bootstrap_ms == 0,
@@ -250,7 +245,6 @@ impl Replica {
         self.begin(turn);
         let was_awake = self.is_awake;
         self.is_awake = true;
-        self.is_to_catch_up = !was_awake;
         self.tell_loading_at = None;
         if std::mem::take(&mut self.has_left) {
             // The farewell was that of the incarnation, so a new one begins.
@@ -371,10 +365,6 @@ impl Replica {
 
     /// Answers a request.
     pub fn invoke(&mut self, request: &Request, turn: &mut Turn<'_>) -> Response {
-        if std::mem::take(&mut self.is_to_catch_up) {
-            // Whoever woke it hands over what waited in its inbox before it asks anything.
-            self.store.keep_counters(Timestamp(0));
-        }
         self.begin(turn);
         self.follow_ledger();
         let (mut answer, after) = match api::parse(request).and_then(|call| self.answer(call, turn)) {
@@ -409,17 +399,16 @@ impl Replica {
             if pause_ms > STILL_MS {
                 self.repair.stood_still(turn.now);
             }
-            if self.wants_call.is_none_or(|at| turn.now.since_ms(at) > STILL_MS) {
-                self.store.keep_counters(turn.now.plus_ms(CATCH_UP_MS));
-            }
             if let Some(overlay) = &mut self.overlay {
                 overlay.look_at_clock(turn.now);
             }
-            self.end_what_is_over(turn);
+            self.advance_time(turn.now);
             return;
         }
         self.incarnation = turn.now.0.max(self.incarnation + 1);
         let asleep = std::mem::take(&mut self.store);
+        self.collector = Collector::default();
+        self.advance_time(turn.now);
         if !self.watches.is_empty() {
             self.store.note_all_changed();
         }
@@ -456,17 +445,6 @@ impl Replica {
         }
     }
 
-    /// Removes what has ended. Not in the midst of a repair: a later statement on the end may still be missing.
-    fn end_what_is_over(&mut self, turn: &Turn<'_>) {
-        if self.store.has_ends() {
-            let ahead_ms = self.clock_ahead_ms(turn.now);
-            self.store.note_clock_ahead(ahead_ms);
-        }
-        if self.is_due(Deadline::End, turn.now) && self.store.end(turn.now) {
-            self.recent_roots.note(self.store.root());
-        }
-    }
-
     /// Whether nothing is unfinished here, or waited for by others.
     fn has_nothing_under_way(&self) -> bool {
         self.repair.is_complete()
@@ -477,6 +455,7 @@ impl Replica {
             && !self.log_check.is_urgent()
             && self.to_redo.is_empty()
             && self.corrections.due.is_none()
+            && !self.collector.is_waiting()
             && self.claims.is_empty()
             && self.firing.is_idle()
             && (self.folding.probe.is_none() || !self.can_decide())
@@ -490,7 +469,6 @@ impl Replica {
             self.outage.note_publish(turn.now);
         }
         let next_tick = self.next_tick(turn.now);
-        self.wants_call = next_tick.filter(|_| self.is_awake);
         let open = [self.gathering.first_message(), self.outbox.first_message(), self.log.first_message()];
         let done_with = open.into_iter().flatten().min().map_or(self.messages, |first| first - 1);
         Effects {

@@ -1,16 +1,20 @@
 //! The store: live entries by dot, an index by cell, and one causal context. In a join, entries that the other side has
 //! seen and no longer has are removed.
 //!
-//! `state` has the data; `join` joins chunks, `write` makes transactions, `ends` removes what has ended, and `walk` splits the state
-//! into chunks.
+//! `state` has the data, `join` joins chunks, `write` makes transactions, and `walk` splits the
+//! state into chunks. `lifetime` works out which entries have expired, `visible` hides them from
+//! reads, and `expiry` removes them.
 
+mod attempts;
 mod baselines;
 mod compare;
 mod counters;
-mod ends;
 mod exact;
+mod expiry;
 mod join;
 mod known_cells;
+mod leases;
+mod lifetime;
 mod live;
 mod repeats;
 mod retired;
@@ -18,6 +22,7 @@ mod state;
 mod sums;
 mod table;
 mod touched;
+mod visible;
 mod walk;
 mod write;
 mod writer;
@@ -28,6 +33,9 @@ pub use crate::wire::repair::Description;
 pub use baselines::RemovedTotals;
 pub use compare::Lack;
 pub use exact::Difference;
+pub use expiry::{ItemKey, TtlFormat};
+pub use leases::Lease;
+pub use lifetime::{Item, Lifetime, Piece as ItemPiece};
 pub use retired::{Late, Ledger};
 pub use state::{CellRef, EntryRef, Joined, Store};
 pub use touched::{Change, Feed, Names};

@@ -143,7 +143,7 @@ impl Triggers {
     pub fn check(&mut self, store: &Store, views: &Views, now: Timestamp, mut delay_ms: impl FnMut() -> u64) {
         while let Some(name) = self.to_check.pop_first() {
             let (id, when) = &self.waiting[&name];
-            if when.is_reached(store, views, now) == Ok(true) {
+            if when.is_reached(store, views) == Ok(true) {
                 let due = Due { id: *id, attempts: 0, not_before: now, asked: 0, ask_at: now.plus_ms(delay_ms()) };
                 self.end_waiting(&name);
                 self.due.insert(name, due);

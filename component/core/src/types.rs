@@ -12,6 +12,7 @@ pub mod map;
 pub mod once;
 pub mod operation;
 pub mod register;
+pub mod retries;
 pub mod rights;
 pub mod set;
 #[cfg(test)]
@@ -58,27 +59,20 @@ pub fn apply(
 pub fn read(store: &Store, name: &str, data_type: DataType, json: &mut String) -> bool {
     match data_type {
         DataType::Map | DataType::Pair => map::read(store, name, data_type, json),
-        plain => match store.find(&Cell::of_key(name, plain)) {
-            Some(cell) => {
-                leaf::read(store, cell, plain, json);
-                true
-            }
-            None => false,
-        },
+        plain => store.find_value(&Cell::of_key(name, plain)).is_some_and(|cell| leaf::read(store, cell, plain, json)),
     }
 }
 
 /// The value of a key of a plain type, if it is a number.
 pub fn number(store: &Store, name: &str, data_type: DataType) -> Option<String> {
-    let found = store.find(&Cell::of_key(name, data_type))?;
+    let found = store.find_value(&Cell::of_key(name, data_type))?;
     leaf::number(store, found, data_type)
 }
 
-/// When a key ends, if it ends as a whole.
+/// The deadline of a key, if it exists and expires as a whole.
 pub fn end(store: &Store, name: &str, data_type: DataType) -> Option<Timestamp> {
-    let ends_whole = !data_type.is_set() && !data_type.has_fields() && store.has_ends();
-    let expiry = ends_whole.then(|| store.expiry(&Cell::of_key(name, data_type), &[])).flatten()?;
-    (!expiry.is_lifted).then_some(expiry.at)
+    let expires_whole = !data_type.is_set() && !data_type.has_fields() && store.has_ttls();
+    expires_whole.then(|| expiry::deadline(store, &Cell::of_key(name, data_type))).flatten()
 }
 
 /// The value of a key of this type that has no entry.

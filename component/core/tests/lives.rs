@@ -40,7 +40,7 @@ fn what_an_earlier_version_would_drop_is_refused_while_it_is_a_member() {
     let mut earlier = Life::start("old", 32, 2);
     let mut told = earlier.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 10_000), turn)).frames.remove(0).body;
     // A frame of the first version says nothing of formats behind the host.
-    let host = told.windows(9).position(|part| part == b"\x08native+5").expect("it tells its host");
+    let host = told.windows(9).position(|part| part == b"\x08native+6").expect("it tells its host");
     told.splice(host..host + 9, *b"\x06native");
     it.call(1, |replica, turn| replica.receive(&[told], turn));
     let ends = r#"{"add":["a"],"expires_in":60}"#;

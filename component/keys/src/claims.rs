@@ -16,6 +16,9 @@ pub struct Claims {
     /// The clusters for which it is valid; none: all that have its key.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "one_or_many")]
     pub aud: Option<Vec<String>>,
+    /// Whose token it is, which scopes idempotency keys. Some issuers write a number here.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sub: Option<serde_json::Value>,
     /// The origins of the pages that may use it; none: all that the host lets in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origins: Option<Vec<String>>,

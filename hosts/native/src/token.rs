@@ -76,6 +76,10 @@ struct MakeArgs {
     #[arg(long = "type", value_name = "TYPE", value_delimiter = ',')]
     types: Option<Vec<String>>,
 
+    /// Whose token it is. Each subject has idempotency keys of its own
+    #[arg(long, value_name = "TEXT")]
+    subject: Option<String>,
+
     /// Only for pages of this origin, such as https://shop.example; repeatable
     #[arg(long, value_name = "ORIGIN")]
     origin: Option<Vec<String>>,
@@ -130,6 +134,7 @@ fn make(args: &MakeArgs) -> Result<String, Failure> {
         exp: SystemWorld.now_ms().div_ceil(1_000) + args.lasts.as_secs(),
         nbf: None,
         aud: args.audience.clone(),
+        sub: args.subject.as_deref().map(Into::into),
         origins: args.origin.clone(),
         grants: args.prefix.iter().map(grant).collect(),
     };
@@ -145,6 +150,9 @@ fn explain(token: &str, keys: Option<TokenKeys>, out: &mut impl Write) -> Result
     for Grant { may, prefix, types } in &claims.grants {
         let may: Vec<String> = may.iter().map(Right::to_string).collect();
         line("may", &format!("{} (prefix: {prefix:?}; types: {})", may.join(", "), all_or(types)))?;
+    }
+    if let Some(subject) = &claims.sub {
+        line("subject", &subject.to_string())?;
     }
     line("clusters", &all_or(&claims.aud))?;
     line("origins", &all_or(&claims.origins))?;

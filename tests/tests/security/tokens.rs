@@ -48,7 +48,18 @@ fn rules_hold(url: &str, keys: &Keys) -> Result<()> {
     only_valid_tokens_pass(url, keys)?;
     rights_are_limited(url, keys)?;
     only_admins_define_views_and_triggers(url, keys)?;
+    idempotency_keys_are_scoped_by_subject(url, keys)?;
     waits_end_with_their_token(url, keys)
+}
+
+fn idempotency_keys_are_scoped_by_subject(url: &str, keys: &Keys) -> Result<()> {
+    for subject in ["anna", "bert"] {
+        let token = bearer(&keys.secret, &format!("--may read,write --subject {subject}"))?;
+        let headers = [("authorization", &*token), ("idempotency-key", "order-17")];
+        let write = format!(r#"POST /v1/data/gcounter/orders-of-{subject} {{"increment":1}}"#);
+        expect(url, &write, &headers, 200, r#""value":1"#)?;
+    }
+    Ok(())
 }
 
 fn only_valid_tokens_pass(url: &str, keys: &Keys) -> Result<()> {

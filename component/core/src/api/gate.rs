@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use dayfly_keys::{Claims, Right, TokenKeys, fingerprint};
 
-use super::{Answer, Kind, WriteAnswer, header, parse};
+use super::{Answer, Kind, WriteAnswer, header, parse, scope};
 use crate::effect::Effects;
 use crate::http::{Request, Response};
 use crate::refusal::{Refusal, quoted};
@@ -29,7 +29,7 @@ pub struct Gate {
 /// A request that may go on.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Pass {
-    /// Its query without the ticket.
+    /// Its query without the ticket, and with the scope of its idempotency key.
     pub query: String,
     /// When its token expires.
     pub until: Option<Timestamp>,
@@ -71,6 +71,7 @@ impl Gate {
         if !Right::ALL.into_iter().all(|right| claims.permit(right, "", None)) {
             check_rights(&claims, request)?;
         }
+        scope::attach(request, &claims);
         Ok(Some(Timestamp(claims.exp.saturating_mul(1_000))))
     }
 

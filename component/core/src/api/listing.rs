@@ -20,12 +20,12 @@ fn keys<'s>(store: &'s Store, first: &Cell, prefix: &'s str) -> impl Iterator<It
     let mut last: Option<&Cell> = None;
     std::iter::from_fn(move || {
         loop {
-            let (cell, _) = cells.next().filter(|(cell, _)| cell.name.starts_with(prefix))?;
+            let (cell, found) = cells.next().filter(|(cell, _)| cell.name.starts_with(prefix))?;
             match last {
                 Some(key) if (&key.name, key.key_type) == (&cell.name, cell.key_type) => {
                     cells = store.cells_from(&cursor(key).next_cell());
                 }
-                _ if cell.has_value() => {
+                _ if store.is_visible(found) => {
                     last = Some(cell);
                     return last;
                 }

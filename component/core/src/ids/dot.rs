@@ -37,7 +37,10 @@ const FOLDER: u128 = 1 << 44;
 /// The bit of a dated id that is used while the broker is away.
 const OFFLINE: u128 = 1 << 45;
 
-/// Such an id is folded so much later than others.
+/// The bit of a dated id that is used only while no member older than format 6 is known.
+const GENERATIONS: u128 = 1 << 46;
+
+/// An offline id is folded so much later than others.
 const OFFLINE_MS: u64 = 7 * 24 * ERA_MS;
 
 /// An id that makes dots: 32 bits of era, 32 random bits, 32 with the second in the era, and 32 more random ones.
@@ -74,6 +77,16 @@ impl WriterId {
     /// Whether [`Self::offline`] made it.
     pub fn is_offline(self) -> bool {
         self.is_dated() && self.0 & OFFLINE != 0
+    }
+
+    /// The same id for writes that follow the rules of member format 6 for TTLs and retries.
+    pub fn with_generations(self) -> Self {
+        Self(self.0 | GENERATIONS)
+    }
+
+    /// Whether [`Self::with_generations`] made it.
+    pub fn has_generations(self) -> bool {
+        self.is_dated() && self.0 & GENERATIONS != 0
     }
 
     /// Whether a version that folds has made it.

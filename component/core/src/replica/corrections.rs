@@ -1,19 +1,27 @@
-//! Writes that a replica makes by itself, so that a repeated request counts once and a deleted total stays deleted.
+//! Changes that a replica makes by itself when a join shows that two writes were concurrent.
 //!
-//! The writer concerned corrects at once. Others wait a moment, and step in only if it did not: it may be frozen or dead.
+//! | race | correction |
+//! |---|---|
+//! | two replicas applied one request | merge the attempts (`types/retries.rs`) |
+//! | a counter was deleted during an increment | a baseline for the total that came back |
+//! | a write missed the first TTL of its item | a cover, so that it expires with the item |
+//!
+//! Each is idempotent. For the first two the writer concerned acts at once. Others wait a moment,
+//! and step in only if it did not: it may be frozen or dead.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Replica;
 use super::deadlines::Deadline;
-use crate::ids::dot::{Dot, WriterId};
+use crate::ids::dot::WriterId;
 use crate::refusal::Refusal;
-use crate::store::Write;
+use crate::store::{ItemKey, TtlFormat, Write};
 use crate::time::{Timestamp, Turn};
-use crate::types::{counter, once};
+use crate::types::counter;
+use crate::types::expiry::Uncovered;
+use crate::types::retries::Retried;
 use crate::values::cell::Cell;
 use crate::values::payload::baseline::Baseline;
-use crate::values::payload::request::Effect;
 use crate::wire::formats::Formats;
 
 /// Others wait between this and twice as long, at random, so that mostly one of them writes.
@@ -25,31 +33,58 @@ const TRIES: u8 = 16;
 #[derive(Debug, Default)]
 pub(super) struct Corrections {
     pub due: Option<Timestamp>,
-    /// Idempotency keys with more than one write.
+    /// Idempotency keys whose attempts need a write.
     keys: BTreeSet<String>,
     /// Deleted totals that have come back, with the tries that are left.
     totals: Vec<(Cell, Baseline, u8)>,
+    uncovered: BTreeMap<ItemKey, Uncovered>,
 }
 
 impl Replica {
     /// Takes up what the store has noticed while it joined.
     pub(super) fn plan_corrections(&mut self, turn: &mut Turn<'_>) {
-        let mut keys = self.store.take_repeated_keys();
-        let is_own = |(last, _): &(Dot, Effect)| self.writer == Some(last.writer);
-        while let Some(key) = keys.pop_first() {
-            if once::repetitions(&self.store, &key).iter().any(is_own) {
+        // During a repair an entry that seems removed may just not have arrived.
+        if self.repair.is_complete() && !self.repair.is_partial() {
+            for key in self.store.take_retried_keys() {
+                self.merge_attempts(key, turn.now);
+            }
+        }
+        for key in self.store.take_changed_items() {
+            if let Some(uncovered) = Uncovered::find(&self.store, &key) {
+                self.corrections.uncovered.insert(key, uncovered);
                 self.corrections.due = Some(turn.now);
             }
-            self.corrections.keys.insert(key);
         }
         for (cell, baseline) in self.store.take_returned_totals() {
             if self.store.lacks_baseline(&cell, baseline) {
                 self.corrections.totals.push((cell, baseline, TRIES));
             }
         }
-        let Corrections { due, keys, totals } = &mut self.corrections;
+        let Corrections { due, keys, totals, .. } = &mut self.corrections;
         if due.is_none() && !(keys.is_empty() && totals.is_empty()) {
             *due = Some(turn.now.plus_ms(WAIT_MS + (turn.chance)() % WAIT_MS));
+        }
+    }
+
+    /// Removes stale entries at once, so that no read shows them. Like the removal of expired
+    /// entries this needs no frame. Cancelling an increment is a write, which is only planned.
+    fn merge_attempts(&mut self, key: String, now: Timestamp) {
+        for retried in Retried::all(&self.store, &key) {
+            if self.store.remove(retried.stale_entries(&self.store)).changed() {
+                self.recent_roots.note(self.store.root());
+            }
+            for attempt in &retried.0 {
+                self.store.watch_attempt(&key, attempt.record, &attempt.effect);
+            }
+            let cancellations = retried.cancellations(&self.store);
+            let records = retried.settled_records(&self.store);
+            let mut writers = cancellations.iter().map(|it| it.writer()).chain(records.iter().map(|it| it.writer));
+            if writers.any(|writer| self.writer == Some(writer)) {
+                self.corrections.due = Some(now);
+            }
+            if !cancellations.is_empty() || !records.is_empty() {
+                self.corrections.keys.insert(key.clone());
+            }
         }
     }
 
@@ -59,10 +94,10 @@ impl Replica {
         if !self.is_due(Deadline::Correct, by) {
             return;
         }
-        let Corrections { keys, totals, .. } = std::mem::take(&mut self.corrections);
+        let Corrections { keys, totals, uncovered, due: _ } = std::mem::take(&mut self.corrections);
         let [may_undo, may_subtract] =
             [Formats::WITH_REPEATS, Formats::WITH_OBSERVED].map(|it| self.members.without(it, turn.now).is_none());
-        keys.iter().filter(|_| may_undo).for_each(|key| self.undo_repetitions(key, turn));
+        keys.iter().filter(|_| may_undo).for_each(|key| self.cancel_duplicates(key, turn));
         for (cell, baseline, tries) in totals {
             if !may_subtract || !self.store.lacks_baseline(&cell, baseline) {
                 continue;
@@ -75,20 +110,28 @@ impl Replica {
                 self.corrections.totals.push((cell, baseline, tries - 1));
             }
         }
+        if self.ttl_format(turn.now) == TtlFormat::Generations {
+            for (key, uncovered) in &uncovered {
+                self.correct(|write| uncovered.cover(write, key), turn);
+            }
+        }
         if self.is_due(Deadline::Burst, turn.now) {
             self.flush(turn);
         }
     }
 
-    fn undo_repetitions(&mut self, key: &str, turn: &mut Turn<'_>) {
-        for (last, Effect(dots_before, counts)) in once::repetitions(&self.store, key) {
-            // One by one, since together they may not fit a frame. The record goes last, so that others can finish the work.
-            counts.iter().for_each(|added| self.correct(|write| once::undo_count(write, last, added), turn));
-            let rest = |write: &mut Write<'_>| {
-                once::undo_rest(write, last, dots_before);
-                Ok(())
-            };
-            self.correct(rest, turn);
+    fn cancel_duplicates(&mut self, key: &str, turn: &mut Turn<'_>) {
+        for retried in Retried::all(&self.store, key) {
+            // One by one, since together they may not fit a frame. Records go last, so that others
+            // can finish the work.
+            let records = retried.settled_records(&self.store);
+            for cancellation in retried.cancellations(&self.store) {
+                self.correct(|write| cancellation.write(write), turn);
+            }
+            if !records.is_empty() {
+                let writer = self.own_writer(turn);
+                self.drop_entries(writer, &records, turn);
+            }
         }
     }
 

@@ -32,9 +32,13 @@ pub(super) enum Deadline {
     Snapshot,
     /// Read a log that may lack the state of this replica.
     LogCheck,
-    /// Remove what has ended.
-    End,
-    /// Undo repeated requests, and subtract deleted totals that came back.
+    /// Remove expired idempotency records and token dependencies.
+    Records,
+    /// Hide an item whose TTL runs out, and report that to views and watches.
+    Expire,
+    /// Begin a garbage collection of expired items, or give one up.
+    Collect,
+    /// Make corrections.
     Correct,
     /// Look whether folding has anything to do.
     Fold,
@@ -61,12 +65,12 @@ impl Deadline {
         Self::Overlay,
         Self::Snapshot,
         Self::LogCheck,
-        Self::End,
+        Self::Records,
         Self::Correct,
         Self::Fold,
         Self::Alive,
     ];
-    const OF_PROGRAMS: [Self; 4] = [Self::Views, Self::Trigger, Self::Claim, Self::Probe];
+    const OF_PROGRAMS: [Self; 6] = [Self::Views, Self::Trigger, Self::Claim, Self::Probe, Self::Expire, Self::Collect];
 }
 
 impl Replica {
@@ -74,7 +78,7 @@ impl Replica {
     pub(super) fn work(&mut self, turn: &mut Turn<'_>) {
         self.members.expire(turn.now);
         self.follow_ledger();
-        self.end_what_is_over(turn);
+        self.advance_time(turn.now);
         if self.is_due(Deadline::Combined, turn.now) {
             self.send_gathered(turn);
         }
@@ -126,13 +130,16 @@ impl Replica {
             self.end_claims(false, turn);
             self.check_inbox(turn);
         }
+        if self.store.has_ttls() || self.collector.is_waiting() {
+            self.collect_expired(turn);
+        }
         if self.needs_barrier() {
             self.tend_barrier(turn);
         }
     }
 
     fn needs_barrier(&self) -> bool {
-        !self.claims.is_empty() || !self.firing.is_idle()
+        !self.claims.is_empty() || !self.firing.is_idle() || self.collector.is_waiting()
     }
 
     /// `None`: nothing is due at any time.
@@ -156,7 +163,9 @@ impl Replica {
                 let due = self.log_check.due(self.log.mark().snapshot)?;
                 (self.is_awake && self.repair.is_complete() && !self.log.wants_replay()).then_some(due)
             }
-            Deadline::End => self.store.next_end().filter(|_| is_whole()),
+            Deadline::Records => self.store.next_record_deadline().filter(|_| is_whole()).map(|at| self.local_time(at)),
+            Deadline::Expire => self.store.next_deadline().filter(|_| self.is_awake).map(|at| self.local_time(at)),
+            Deadline::Collect => self.collection_due(now),
             Deadline::Correct => {
                 let due = self.corrections.due.filter(|_| is_whole())?;
                 Some(due).max(self.caught_up_at())
@@ -171,7 +180,7 @@ impl Replica {
                 let at_once = self.next_to_fire().map(|_| now);
                 [at_once, self.triggers.next_ask(), self.firing.due()].into_iter().flatten().min()
             }
-            Deadline::Claim if self.is_awake && !self.claims.is_empty() => {
+            Deadline::Claim if self.is_awake && (!self.claims.is_empty() || self.collector.is_waiting()) => {
                 self.claims.due().into_iter().chain(self.inbox_check.due()).min()
             }
             Deadline::Probe if self.is_awake && self.needs_barrier() => self.barrier.due(),

@@ -180,10 +180,16 @@ impl Replica {
         mut operations: Vec<(String, DataType, Operation)>,
         turn: &mut Turn<'_>,
     ) -> Result<(), Refusal> {
+        let once = Once { key: format!("\0trigger {}", id_text(run.id)), digest: 0 };
+        let done = Run { is_done: true, ..run.clone() };
+        if once.first(&self.store).is_some() {
+            // The write was applied, whether or not it would be accepted now.
+            self.record_run(name, &done, turn);
+            return Ok(());
+        }
         self.check_formats(&mut operations, Formats::WITH_PROGRAMS, turn.now)?;
         // Last, since it lifts the limit of the store.
-        operations.push(record(name, &Run { is_done: true, ..run.clone() }));
-        let once = Once { key: format!("\0trigger {}", id_text(run.id)), digest: 0 };
+        operations.push(record(name, &done));
         self.apply(operations, None, Some(once), true, turn)?;
         self.counts.fired += 1;
         self.flush_all(turn);

@@ -174,10 +174,7 @@ impl Replica {
     pub(super) fn drop_entries(&mut self, writer: WriterId, dots: &[Dot], turn: &mut Turn<'_>) {
         for dots in dots.chunks(REMOVALS_MAX) {
             let drop_all = |write: &mut Write<'_>| {
-                for Dot { writer, seq } in dots {
-                    let entry = write.store().entries_within(*writer, seq.0, seq.0).next();
-                    entry.into_iter().for_each(|entry| write.drop_entry(entry));
-                }
+                dots.iter().for_each(|dot| write.drop_dot(*dot));
                 Ok(())
             };
             self.write_as(writer, drop_all, turn);

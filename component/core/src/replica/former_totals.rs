@@ -6,14 +6,16 @@
 use std::collections::BTreeMap;
 
 use super::Replica;
-use crate::ids::dot::WriterId;
+use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::Intervals;
 use crate::store::{Count, Store};
 use crate::structures::recent::Recent;
 use crate::time::Turn;
 use crate::types::counter;
 use crate::values::cell::Cell;
+use crate::values::payload::baseline::Baseline;
 use crate::wire::chunk::Chunk;
+use crate::wire::formats::Formats;
 
 /// For so many bytes of the store's bound a counter is remembered, and a former total: 4,096 and 65,536 with the usual one.
 const BYTES_A_COUNTER: u64 = 16_384;
@@ -69,6 +71,12 @@ impl FormerTotals {
         }
     }
 
+    /// Notes that the writer's total starts again without this amount.
+    fn subtract(&mut self, counter: &Cell, amount: i128) {
+        let totals = self.totals.iter_mut().filter(|(cell, _)| *cell == counter).flat_map(|(_, totals)| totals);
+        totals.for_each(|(_, total)| *total -= amount);
+    }
+
     fn forget_older_half(&mut self) {
         self.count = 0;
         for (_, totals) in self.totals.iter_mut() {
@@ -100,9 +108,7 @@ impl FormerTotals {
             // Where it speaks of a later total too, that one took its place.
             if !live.contains(seq) && !context.contains(own) {
                 totals.drain(..=last);
-                totals.iter_mut().for_each(|(_, later)| *later -= total);
-                let deleted = self.deleted.entry(cell.clone()).or_default();
-                *deleted = (seq, deleted.1 + total);
+                self.deleted.insert(cell.clone(), (seq, total));
             }
         }
     }
@@ -111,8 +117,16 @@ impl FormerTotals {
 impl Replica {
     /// Subtracts from own totals what others have deleted.
     pub(super) fn subtract_deleted(&mut self, turn: &mut Turn<'_>) {
-        for (cell, total) in std::mem::take(&mut self.former_totals.deleted) {
-            self.correct(|write| counter::subtract_deleted(write, &cell, total), turn);
+        for (cell, (seq, total)) in std::mem::take(&mut self.former_totals.deleted) {
+            let Some(writer) = self.former_totals.writer else { return };
+            let baseline = Baseline { leaf: cell.leaf, up_to: Dot { writer, seq: Seq(seq) }, total };
+            if self.members.without(Formats::WITH_OBSERVED, turn.now).is_some() {
+                self.former_totals.subtract(&cell, total);
+                self.correct(|write| counter::subtract_deleted(write, &cell, (seq, total)), turn);
+            } else if self.store.lacks_baseline(&cell, baseline) {
+                // The same baseline as the deleting replica would write, so that it counts once.
+                self.correct(|write| Ok(write.put(&cell.baselines(), &baseline.payload())?), turn);
+            }
         }
     }
 }

@@ -42,7 +42,9 @@ impl Replica {
     /// The present writer id, which is taken with the first write.
     pub(super) fn own_writer(&mut self, turn: &mut Turn<'_>) -> WriterId {
         let is_offline = self.outage.is_on() && self.is_folding_understood(turn.now);
+        let has_generations = !self.has_older_members(turn.now);
         let fits = |id: &WriterId| match id.is_offline() {
+            _ if id.has_generations() != has_generations => false,
             true => is_offline || turn.now.since_ms(id.made()) < OFFLINE_MIN_MS,
             false => !is_offline,
         };
@@ -53,7 +55,9 @@ impl Replica {
             return id;
         }
         let is_ready = |Handover { last, .. }: &Handover| {
-            self.may_use(last.writer, turn.now) && self.store.has_seen_up_to(last.writer, last.seq)
+            last.writer.has_generations() == has_generations
+                && self.may_use(last.writer, turn.now)
+                && self.store.has_seen_up_to(last.writer, last.seq)
         };
         let (id, cells) = match self.spares.ids.iter().position(is_ready).filter(|_| !self.repair.is_partial()) {
             _ if is_offline => (self.fresh_writer(turn).offline(), Default::default()),
@@ -70,7 +74,8 @@ impl Replica {
 
     /// Younger than all that are being folded, even if this clock is behind.
     pub(super) fn fresh_writer(&self, turn: &mut Turn<'_>) -> WriterId {
-        WriterId::fresh(turn.now.max(time_of_rank(self.store.ledger().closed)), turn.chance)
+        let id = WriterId::fresh(turn.now.max(time_of_rank(self.store.ledger().closed)), turn.chance);
+        if self.has_older_members(turn.now) { id } else { id.with_generations() }
     }
 
     fn may_use(&self, id: WriterId, now: Timestamp) -> bool {

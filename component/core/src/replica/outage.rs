@@ -30,15 +30,11 @@ pub(super) struct Outage {
     began: Option<Timestamp>,
     /// When the last outage ended that was long enough for the others to fold.
     long_ended: Option<Timestamp>,
-    /// The increments that were under way, by counter and first dot.
-    increments: BTreeMap<Cell, BTreeMap<Dot, Increment>>,
-}
-
-#[derive(Debug)]
-struct Increment {
-    /// The total before it; `None`: it began one.
-    former: Option<i128>,
-    once: Option<Once>,
+    /// The increments that were under way, by counter and first dot, each with the total before it.
+    /// `None`: it began a total.
+    increments: BTreeMap<Cell, BTreeMap<Dot, Option<i128>>>,
+    /// The writes that were under way, by first dot, with their idempotency keys.
+    keys: BTreeMap<Dot, Option<Once>>,
 }
 
 impl Outage {
@@ -56,6 +52,9 @@ impl Replica {
         self.outage.asked_at = None;
         if verdict == Verdict::Failed {
             return self.begin_outage(now);
+        }
+        if self.outage.is_on() {
+            self.collector.postpone(now);
         }
         let long_ms = self.pace().wait_ms / 2;
         if self.outage.began.take().is_some_and(|at| now.since_ms(at) > long_ms) {
@@ -80,9 +79,10 @@ impl Replica {
         for written in self.outbox.unconfirmed() {
             let Dot { writer, seq } = written.first;
             self.store.late.dots.insert_span(writer, seq.0, written.dots.of(writer).map_or(seq.0, |own| own.max()));
+            self.outage.keys.insert(written.first, written.once.clone());
             for count in &written.counts {
-                let increment = Increment { former: count.former.map(|(_, total)| total), once: written.once.clone() };
-                self.outage.increments.entry(count.cell.clone()).or_default().insert(written.first, increment);
+                let former = count.former.map(|(_, total)| total);
+                self.outage.increments.entry(count.cell.clone()).or_default().insert(written.first, former);
             }
         }
     }
@@ -114,7 +114,7 @@ impl Replica {
                 let [up, down] = [amount, -amount].map(|side| u64::try_from(side).unwrap_or(0));
                 self.correct(|write| counter::add(write, &cell, up, down), turn);
                 self.counts.rescued += u64::from(amount != 0);
-            } else if is_value && self.was_folded_without(dot) != Some(false) {
+            } else if is_value && self.was_folded_without(dot) != Some(false) && !self.was_retried_elsewhere(dot) {
                 // With its clock, and in place of nothing: it stays concurrent with what others wrote meanwhile.
                 self.correct(|write| Ok(write.put(&cell, &payload)?), turn);
                 self.counts.rescued += 1;
@@ -122,13 +122,19 @@ impl Replica {
         }
     }
 
+    /// Whether the write that made this dot, while it was under way, was applied by another replica.
+    fn was_retried_elsewhere(&self, dot: Dot) -> bool {
+        let write = self.outage.keys.range(..=dot).next_back().filter(|(first, _)| first.writer == dot.writer);
+        write.and_then(|(_, once)| once.as_ref()).is_some_and(|once| once.is_made_by_another(&self.store, dot.writer))
+    }
+
     /// How much of a total is neither in a sum nor was repeated elsewhere.
     fn missing_amount(&self, last: Dot, counter: &Cell, mut total: i128) -> i128 {
         let newest_first = self.outage.increments.get(counter).into_iter().flat_map(|all| all.range(..=last).rev());
         let is_missing = |dot: Dot| dot.writer == last.writer && self.was_folded_without(dot) == Some(true);
         let mut missing = 0;
-        for (_, Increment { former, once }) in newest_first.take_while(|(dot, _)| is_missing(**dot)) {
-            if !once.as_ref().is_some_and(|once| once.is_made_by_another(&self.store, last.writer)) {
+        for (dot, former) in newest_first.take_while(|(dot, _)| is_missing(**dot)) {
+            if !self.was_retried_elsewhere(*dot) {
                 missing += total - former.unwrap_or(0);
             }
             let Some(former) = former else { break };

@@ -6,7 +6,7 @@ use super::Replica;
 use super::firing::{delay_ms, id_text};
 use crate::api::{Answer, NamesPage};
 use crate::refusal::{Refusal, quoted};
-use crate::time::{Timestamp, Turn};
+use crate::time::Turn;
 use crate::triggers::definition::{Action, Condition, Definition};
 use crate::triggers::{Stored, TRIGGERS_MAX};
 use crate::types::catalog;
@@ -93,7 +93,7 @@ impl Replica {
         Answer::view(name, view, view.is_behind() || !is_complete)
     }
 
-    pub(super) fn list(&self, within: Catalog, page: &NamesPage, now: Timestamp) -> Answer {
+    pub(super) fn list(&self, within: Catalog, page: &NamesPage) -> Answer {
         let names = catalog::names_after(&self.store, within, &page.after);
         let view = |name: &Rc<str>| {
             let definition = catalog::read(&self.store, within, name)?;
@@ -105,18 +105,18 @@ impl Replica {
         };
         match within {
             Catalog::Views => Answer::named("views", names, view, page),
-            _ => Answer::named("triggers", names, |name| self.show_trigger(name, now), page),
+            _ => Answer::named("triggers", names, |name| self.show_trigger(name), page),
         }
     }
 
     /// A trigger as JSON.
-    pub(super) fn show_trigger(&self, name: &str, now: Timestamp) -> Option<String> {
+    pub(super) fn show_trigger(&self, name: &str) -> Option<String> {
         let Stored { id, definition, run, .. } = Stored::of(&self.store, name)?;
         let (state, attempts, error) = match run {
             Some(run) => (run.state(), run.attempts, run.error),
             None => {
                 let when = Definition::parse(definition).ok()?.when;
-                let refusal = when.is_reached(&self.store, &self.views, now).err();
+                let refusal = when.is_reached(&self.store, &self.views).err();
                 ("waiting", 0, refusal.map(|refusal| format!("{}: {}", quoted(when.subject()), refusal.message())))
             }
         };

@@ -31,6 +31,8 @@ impl Replica {
         }
         if self.repair.is_complete() {
             self.recall_asleep();
+        }
+        if self.repair.is_complete() && !self.repair.is_partial() {
             self.redo(turn);
             self.give_back_orphans(turn);
         }

@@ -21,7 +21,7 @@ use crate::types::once::Once;
 use crate::types::operation::Operation;
 use crate::types::{self, map, rights};
 use crate::values::catalog::Catalog;
-use crate::values::cell::{Cell, DataType};
+use crate::values::cell::DataType;
 use crate::wire::formats::Formats;
 use crate::wire::frame::Body;
 
@@ -59,7 +59,13 @@ impl Replica {
         }
         let answer = match call.kind {
             Kind::Write { operations, answer } => {
-                return self.write(operations, answer, call.context, (call.observed, call.once, claim), turn);
+                let once = match call.scope {
+                    Some(scope) => {
+                        call.once.map(|it| it.in_scope(&scope, &self.store, self.has_older_members(turn.now)))
+                    }
+                    None => call.once,
+                };
+                return self.write(operations, answer, call.context, (call.observed, once, claim), turn);
             }
             Kind::Read { name, data_type, look } => {
                 let answer = self.read(&name, data_type, &look, turn.now)?.tagged();
@@ -95,10 +101,10 @@ impl Replica {
             }
             Kind::View { name, until } => self.read_view(&name, until.as_deref(), turn)?.tagged(),
             Kind::Trigger(name) => {
-                let trigger = self.show_trigger(&name, turn.now).ok_or(Refusal::NoSuchTrigger)?;
+                let trigger = self.show_trigger(&name).ok_or(Refusal::NoSuchTrigger)?;
                 Answer::json(200, trigger.into_bytes()).tagged()
             }
-            Kind::Definitions(within, page) => self.list(within, &page, turn.now).tagged(),
+            Kind::Definitions(within, page) => self.list(within, &page).tagged(),
             Kind::OpenApi => Answer::json(200, openapi::document()).tagged(),
             Kind::Status => Answer::status(&self.status(turn)),
             Kind::Snapshot if self.config.log_bytes == 0 => {
@@ -114,13 +120,6 @@ impl Replica {
     }
 
     fn read(&self, name: &str, data_type: DataType, look: &Look, now: Timestamp) -> Result<Answer, Refusal> {
-        if self.store.has_counter_ended(&Cell::of_key(name, data_type), now) {
-            return match (&look.until, look.or_empty) {
-                (Some(_), _) => Err(Refusal::NotYet),
-                (None, true) => Ok(Answer::value(name, data_type, None, None)),
-                (None, false) => Err(Refusal::NoSuchKey),
-            };
-        }
         if look.until.as_ref().is_some_and(|bound| !bound.is_reached(&self.store, name, data_type)) {
             return Err(Refusal::NotYet);
         }
@@ -174,13 +173,15 @@ impl Replica {
 
     pub(super) fn write(
         &mut self,
-        mut operations: Vec<(String, DataType, Operation)>,
+        operations: Vec<(String, DataType, Operation)>,
         kind: WriteAnswer,
         mut context: Token,
         (observed, once, claim): (Option<Rc<Observed>>, Option<Once>, &mut Option<u64>),
         turn: &mut Turn<'_>,
     ) -> Result<(Answer, Option<FrameId>), Refusal> {
-        if self.outbox.is_busy() || self.log.is_full() {
+        // Looked up before any check, since a retry succeeds even where the write would now fail.
+        let earlier = once.as_ref().and_then(|once| once.first(&self.store));
+        if earlier.is_none() && (self.outbox.is_busy() || self.log.is_full()) {
             return Err(Refusal::Busy);
         }
         let writer = self.own_writer(turn);
@@ -188,16 +189,10 @@ impl Replica {
         // Refused before anything is applied.
         let can_abridge_later = || !self.repair.is_complete() && self.is_folding_understood(turn.now);
         context.check_room(writer).map_err(|full| if can_abridge_later() { Refusal::NotYet } else { full })?;
-        let of_headers = match (&once, &observed) {
-            (Some(_), _) => Formats::WITH_REPEATS,
-            (None, Some(_)) => Formats::WITH_OBSERVED,
-            (None, None) => Formats::default(),
-        };
-        self.check_formats(&mut operations, of_headers, turn.now)?;
         let first = operations.first().map(|(name, data_type, _)| (name.clone(), *data_type));
         let count = operations.len();
         let is_batch = matches!(kind, WriteAnswer::Batch { .. });
-        let (mut after, changed) = match once.as_ref().and_then(|once| once.first(&self.store)) {
+        let (mut after, changed) = match earlier {
             Some((_, false)) => return Err(Refusal::KeyReused),
             Some((first, true)) => {
                 context.check_room(first.writer)?;
@@ -206,11 +201,15 @@ impl Replica {
                 (None, vec![false; count])
             }
             None => {
-                if let [(name, _, Operation::Record(within, Some(definition)))] = &operations[..] {
-                    self.check_definition(*within, name, definition)?;
-                }
-                self.cover(&mut operations, claim, turn)?;
-                let Applied { after, changed } = self.apply(operations, observed, once, is_batch, turn)?;
+                let may_lack_attempt = once.is_some() && self.may_lack_writes();
+                let applied = self.check_and_apply(operations, (observed, once, claim), is_batch, turn);
+                let Applied { after, changed } = applied.map_err(|refusal| {
+                    if may_lack_attempt && refusal.may_follow_from_earlier_attempt() {
+                        Refusal::NotYet
+                    } else {
+                        refusal
+                    }
+                })?;
                 (after, changed)
             }
         };
@@ -238,6 +237,32 @@ impl Replica {
         Ok((answer, after))
     }
 
+    /// Whether this replica knows that it may be missing confirmed writes.
+    fn may_lack_writes(&self) -> bool {
+        !self.repair.is_complete() || self.repair.is_partial() || self.outage.is_on()
+    }
+
+    /// Applies a write of a client that is not a retry, as far as this replica knows.
+    fn check_and_apply(
+        &mut self,
+        mut operations: Vec<(String, DataType, Operation)>,
+        (observed, once, claim): (Option<Rc<Observed>>, Option<Once>, &mut Option<u64>),
+        is_batch: bool,
+        turn: &mut Turn<'_>,
+    ) -> Result<Applied, Refusal> {
+        let of_headers = match (&once, &observed) {
+            (Some(_), _) => Formats::WITH_REPEATS,
+            (None, Some(_)) => Formats::WITH_OBSERVED,
+            (None, None) => Formats::default(),
+        };
+        self.check_formats(&mut operations, of_headers, turn.now)?;
+        if let [(name, _, Operation::Record(within, Some(definition)))] = &operations[..] {
+            self.check_definition(*within, name, definition)?;
+        }
+        self.cover(&mut operations, claim, turn)?;
+        self.apply(operations, observed, once, is_batch, turn)
+    }
+
     /// The last frame with own writes that are not confirmed. What has failed is sent again at once, so that there is one.
     fn last_unconfirmed(&mut self, turn: &Turn<'_>) -> Option<FrameId> {
         if self.outbox.has_failed_writes() {
@@ -255,7 +280,7 @@ impl Replica {
         is_batch: bool,
         turn: &mut Turn<'_>,
     ) -> Result<Applied, Refusal> {
-        let bound = self.frame_max_bytes();
+        let (bound, is_partial) = (self.frame_max_bytes(), self.repair.is_partial());
         let run = |write: &mut Write<'_>, stamp| {
             let mut changed = Vec::with_capacity(operations.len());
             for (index, (name, data_type, operation)) in operations.iter().enumerate() {
@@ -266,6 +291,10 @@ impl Replica {
                     return Err(Refusal::BatchTooLarge);
                 }
                 changed.push(write.changes() > changes);
+            }
+            if is_partial && once.is_some() && write.has_dropped_foreign_value() {
+                // That value may be newer than a first attempt whose record has not arrived yet.
+                return Err(Refusal::NotYet);
             }
             once.as_ref().map_or(Ok(()), |once| once.remember(write, stamp))?;
             if write.wire_bytes() > bound { Err(Refusal::BatchTooLarge) } else { Ok(changed) }
@@ -289,6 +318,7 @@ impl Replica {
         turn: &mut Turn<'_>,
     ) -> Result<(Option<Written>, T), Refusal> {
         let stamp = self.clock.tick(turn.now);
+        self.store.ttl_format = self.ttl_format(turn.now);
         let limit = usize::try_from(self.config.store_bytes).unwrap_or(usize::MAX);
         let fill = self.config.frame_bytes as usize;
         let before = self.store.root();
@@ -354,7 +384,7 @@ impl Replica {
             cluster: &self.config.cluster,
             root: self.store.root().to_string(),
             entries: self.store.entry_count() as u64,
-            keys: self.store.key_count() as u64,
+            keys: self.store.visible_key_count() as u64,
             writers: self.store.writer_count() as u64,
             members: self.members.len() as u64,
             complete: self.repair.is_complete(),

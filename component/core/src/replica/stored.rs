@@ -35,6 +35,7 @@ impl Replica {
         self.begin(turn);
         let chunk = self.unseal_stored(chunk, &[Place::Storage]).ok_or(CodecError::Broken("its seal"))?;
         self.join_writes(Writes::of_chunk(&chunk)?, turn);
+        self.collector.has_loaded = true;
         self.tell_loading(turn);
         Ok(self.effects(turn))
     }

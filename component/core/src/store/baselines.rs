@@ -114,6 +114,39 @@ impl Store {
         if cell.leaf == DataType::GCounter { count.max(0) } else { count }
     }
 
+    /// The part of a counter's value that these writers contribute.
+    pub(super) fn count_of_writers(&self, counter: &Cell, writers: &BTreeSet<WriterId>) -> i128 {
+        let totals = writers.iter().filter_map(|writer| self.entry_of_writer(self.find(counter)?, *writer));
+        let totals = totals.map(|entry| total::amount(counter.leaf, self.payload(entry)));
+        let sums = self.sums_in_force(counter).into_iter().map(|sum| (sum.anchor, sum.totals - sum.deducted));
+        let others = sums.chain(self.deductions(counter).into_iter().map(|(writer, amount)| (writer, -amount)));
+        let count =
+            totals.chain(others.filter(|(writer, _)| writers.contains(writer)).map(|(_, amount)| amount)).sum::<i128>();
+        if counter.leaf == DataType::GCounter { count.max(0) } else { count }
+    }
+
+    /// The totals of some writers in a counter, with their baselines, repeats and sums.
+    pub(super) fn entries_of_counter(&self, counter: &Cell, is_meant: impl Fn(WriterId) -> bool) -> Vec<EntryRef> {
+        let totals = self.find(counter).into_iter().flat_map(|found| self.entries(found));
+        let totals = totals.map(|entry| (entry, self.dot(entry).writer));
+        let baselines = self.baselines(counter).map(|(entry, baseline)| (entry, baseline.up_to.writer));
+        let sums = self.sums(counter).map(|(entry, sum)| (entry, sum.anchor));
+        let all = totals.chain(baselines).chain(sums).chain(self.repeats(counter));
+        all.filter(|(_, writer)| is_meant(*writer)).map(|(entry, _)| entry).collect()
+    }
+
+    /// The sequence number up to which a writer's increments no longer count in its total, because
+    /// of a restart marker or a baseline. `u64::MAX` if the writer has no total.
+    pub fn deleted_up_to(&self, counter: &Cell, writer: WriterId) -> u64 {
+        let mut totals = self.find(counter).into_iter().flat_map(|found| self.entries_of_writer(found, writer));
+        if totals.next().is_none() {
+            return u64::MAX;
+        }
+        let marker = totals.find(|entry| total::amount(counter.leaf, self.payload(*entry)) == 0);
+        let baseline = self.baselines_in_force(counter).remove(&writer).map(|(_, baseline)| baseline.up_to);
+        marker.map(|marker| self.dot(marker)).max(baseline).map_or(0, |dot| dot.seq.0)
+    }
+
     /// What baselines and repeats take off the totals of a counter.
     pub fn deductions(&self, counter: &Cell) -> BTreeMap<WriterId, i128> {
         let in_force = self.baselines_in_force(counter);

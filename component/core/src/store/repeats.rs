@@ -3,14 +3,12 @@
 //! Only a writer can change its total, and it may be dead. So whoever notices the repetition leaves a *repeat* beside the counter: the dot
 //! of the increment and its amount, which reads subtract. Equal repeats count once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use super::state::{CellRef, EntryRef, Store};
-use crate::ids::dot::WriterId;
-use crate::structures::blocks::Position;
+use super::state::{EntryRef, Store};
+use crate::ids::dot::{Dot, WriterId};
 use crate::values::cell::Cell;
 use crate::values::payload::baseline::Baseline;
-use crate::values::payload::request::{self, Recorded};
 use crate::values::payload::total;
 
 /// An index of the repeats, by counter and writer. After an outage a counter may have thousands, which no read should go through.
@@ -83,17 +81,9 @@ impl Store {
         all.filter(move |(_, repeat)| repeat.leaf == leaf).map(|(entry, repeat)| (entry, repeat.up_to.writer))
     }
 
-    /// Looks whether the record of a request, about to be linked here, has the key of a neighbour.
-    pub(super) fn note_request(&mut self, cell: CellRef, place: Position, payload: &[u8]) {
-        let index = &self.cells[cell.0 as usize].entries;
-        let neighbours = [index.range(index.start(), place).next_back(), index.get(place)];
-        if neighbours.into_iter().flatten().any(|slot| request::may_share_key(self.entry(slot).payload, payload)) {
-            self.repeated_keys.extend(Recorded::parse(payload).map(|Recorded(key, ..)| key));
-        }
-    }
-
-    /// The idempotency keys that have got a second record since the last call.
-    pub fn take_repeated_keys(&mut self) -> BTreeSet<String> {
-        std::mem::take(&mut self.repeated_keys)
+    /// Whether the increment with this dot is cancelled by a repeat.
+    pub fn has_repeat(&self, counter: &Cell, increment: Dot) -> bool {
+        let own = self.repeats.0.get(counter).and_then(|writers| writers.get(&increment.writer));
+        own.is_some_and(|own| own.amounts.contains_key(&increment.seq.0))
     }
 }

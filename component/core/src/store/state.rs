@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::rc::Rc;
 
+use super::attempts::RetryIndex;
 use super::baselines::{DeletedTotals, RemovedTotals};
+use super::expiry::{Deadlines, TtlFormat};
 use super::live::{HELD, Live};
 use super::repeats::Repeats;
 use super::retired::{Late, Retired};
@@ -18,9 +20,7 @@ use crate::ids::digest::Digest;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::structures::blocks::{Blocks, Position};
-use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
-use crate::values::payload::expiry::removal;
 use crate::values::payload::{Payload, dependency, request, total};
 
 /// The state of a replica.
@@ -41,19 +41,18 @@ pub struct Store {
     pub(super) text_bytes: usize,
     /// The number of checkpoints taken, plus 1.
     pub(super) save_version: u32,
-    /// When entries end: times with the slots of the statements.
-    pub(super) ends: BTreeSet<(Timestamp, u32)>,
-    /// No counter is removed before, though it has ended.
-    pub(super) counters_last_until: Timestamp,
-    /// So many milliseconds this replica's clock seems to be ahead: things end by that much later.
-    pub(super) clock_ahead_ms: u64,
+    pub(super) deadlines: Deadlines,
+    /// How many cells have a generation. Without any, reads do not look for them.
+    pub(super) generation_count: usize,
+    /// Set by the replica, which knows the members.
+    pub ttl_format: TtlFormat,
     pub(super) touched: Touched,
     /// What views and triggers have yet to follow.
     pub feed: Feed,
     /// How many entries are baselines: mostly none, and then reads do not look for any.
     pub(super) baseline_count: usize,
     pub(super) repeats: Repeats,
-    pub(super) repeated_keys: BTreeSet<String>,
+    pub(super) retries: RetryIndex,
     pub(super) fold_count: usize,
     pub(super) sums: Sums,
     pub(super) retired: Retired,
@@ -148,7 +147,7 @@ impl Store {
         self.fold_count + self.find(&dependency::cell()).map_or(0, |found| self.entry_count_of(found))
     }
 
-    /// How many keys.
+    /// How many keys, expired ones included.
     pub fn key_count(&self) -> usize {
         self.key_count
     }
@@ -306,6 +305,11 @@ impl Store {
         self.writers.find(writer).into_iter().flat_map(within).map(EntryRef)
     }
 
+    /// The cell at this index.
+    pub fn cell_at(&self, cell: CellRef) -> &Cell {
+        &self.cells[cell.0 as usize].cell
+    }
+
     /// The cell of an entry.
     pub fn cell_of(&self, entry: EntryRef) -> &Cell {
         &self.cells[self.entry(entry.0).cell as usize].cell
@@ -397,7 +401,7 @@ impl Store {
         } else if request::is_cell(&state.cell) {
             self.note_request(CellRef(cell), place, &payload);
         }
-        let end = (leaf == DataType::Expiry).then(|| removal(&payload));
+        self.note_for_retries(cell, (writer, seq), &payload, false);
         self.touch(cell, &payload);
         let slot = self.table.insert(Entry { payload, writer, cell, seq });
         self.fold_count += usize::from(leaf == DataType::Fold);
@@ -405,9 +409,11 @@ impl Store {
         if dependency::is_cell(&self.cells[cell as usize].cell) {
             self.unmet.insert(slot);
         }
-        self.ends.extend(end.map(|at| (at, slot)));
         self.cells[cell as usize].entries.insert_at(place, slot);
         self.writers.get_mut(writer).insert_live(Live::new(seq, slot), self.save_version);
+        if leaf == DataType::Expiry {
+            self.index_deadline(slot);
+        }
     }
 
     /// Removes an entry from the table and all indexes, and its cell if it was the last.
@@ -420,6 +426,7 @@ impl Store {
             self.cell_index.remove(&cell);
             self.free_cells.push(entry.cell);
             self.cells_forgotten += 1;
+            self.generation_count -= usize::from(cell.generation > 0);
             if cell.has_value() && !self.has_other_cells(&cell) {
                 self.key_count -= 1;
             }
@@ -444,7 +451,7 @@ impl Store {
         }
         if leaf == DataType::Expiry {
             self.unmet.remove(&slot);
-            self.ends.remove(&(removal(&entry.payload), slot));
+            self.forget_deadline(slot);
         } else if leaf == DataType::Repeat {
             self.repeats.remove(&self.cells[cell as usize].cell, &entry.payload);
         }
@@ -456,6 +463,7 @@ impl Store {
         }
         self.text_bytes -= entry.payload.heap_bytes();
         self.touch(cell, &entry.payload);
+        self.note_for_retries(cell, (writer, seq), &entry.payload, true);
         self.cells[cell as usize].entries.remove_at(place);
         let removed = self.writers.get_mut(writer).remove_live(seq, self.save_version);
         assert_eq!(removed.slot(writer), slot, "the orders by writer and by cell disagree");
@@ -537,9 +545,10 @@ impl Store {
         newest.filter(|slot| self.table.get(*slot).writer == writer)
     }
 
-    /// Whether the key of an absent cell has other cells: only a map can have several.
+    /// Whether the key of an absent cell has other cells: fields of a map, or generations.
     fn has_other_cells(&self, cell: &Cell) -> bool {
-        cell.key_type.has_fields() && self.has_key(&cell.name, cell.key_type)
+        (cell.key_type.has_fields() || cell.generation > 0 || self.generation_count > 0)
+            && self.has_key(&cell.name, cell.key_type)
     }
 
     /// The index of a cell, which is added if it is new.
@@ -556,6 +565,7 @@ impl Store {
         if cell.has_value() && !self.has_other_cells(cell) {
             self.key_count += 1;
         }
+        self.generation_count += usize::from(cell.generation > 0);
         let cell = Rc::new(cell.clone());
         let state = CellState { cell: cell.clone(), entries: Blocks::new(), held: 0, total: 0, outdated: 0 };
         let index = match self.free_cells.pop() {
@@ -620,7 +630,7 @@ impl Store {
             );
         }
         assert_eq!(in_cells, self.entry_count(), "every entry is in its cell's order");
-        self.assert_ends();
+        self.assert_deadlines();
         let keys: BTreeSet<_> =
             self.cell_index.keys().filter(|cell| cell.has_value()).map(|cell| (&cell.name, cell.key_type)).collect();
         assert_eq!(keys.len(), self.key_count, "the keys are counted");

@@ -79,7 +79,7 @@ impl Store {
         sums
     }
 
-    fn has_total(&self, counter: &Cell, writer: WriterId) -> bool {
+    pub(super) fn has_total(&self, counter: &Cell, writer: WriterId) -> bool {
         self.find(counter).is_some_and(|found| self.entry_of_writer(found, writer).is_some())
     }
 

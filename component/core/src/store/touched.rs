@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use super::expiry::holds_records;
 use super::state::Store;
 use crate::values::cell::{Cell, DataType};
 
@@ -31,7 +32,7 @@ pub struct Feed {
     pub changes: BTreeSet<Change>,
 }
 
-/// A cell that has gained or lost an entry.
+/// A cell that has gained or lost an entry, or has a deadline that has passed.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Change {
     /// It may be gone.
@@ -41,14 +42,24 @@ pub struct Change {
 }
 
 impl Store {
-    /// Notes that a key changed, by one of its cells. The payload matters only in sets.
+    /// Notes that a cell has gained or lost an entry. The payload matters only in sets.
     #[inline]
     pub(super) fn touch(&mut self, cell: u32, payload: &[u8]) {
+        if self.has_ttls() {
+            self.note_item_change(cell, payload);
+        }
+        self.report_change(cell, payload);
+    }
+
+    /// Reports to views, triggers and watches that a key may read differently.
+    #[inline]
+    pub(super) fn report_change(&mut self, cell: u32, payload: &[u8]) {
         let changed = &self.cells[cell as usize].cell;
-        if changed.leaf == DataType::Catalog || (self.feed.has_keys && changed.leaf != DataType::Expiry) {
-            self.feed
-                .changes
-                .insert(Change { cell: Rc::clone(changed), element: changed.leaf.element(payload).to_vec() });
+        if changed.leaf == DataType::Catalog || (self.feed.has_keys && !holds_records(changed)) {
+            let element = changed.leaf.element(payload);
+            // The target of a deadline starts with the type of the item.
+            let element = if changed.leaf == DataType::Expiry { &element[1..] } else { element };
+            self.feed.changes.insert(Change { cell: Rc::clone(changed), element: element.to_vec() });
         }
         if self.touched.0.is_some() {
             self.note_touched(cell);

@@ -165,6 +165,22 @@ impl<'s> Write<'s> {
         self.done.push(Done::Dropped { dot, cell, payload: gone.payload });
     }
 
+    /// Drops live entries, of which some may be given twice.
+    pub fn drop_entries(&mut self, entries: impl IntoIterator<Item = EntryRef>) {
+        // Dropping an entry can move another entry of its writer to a different slot.
+        let dots: BTreeSet<Dot> = entries.into_iter().map(|entry| self.store.dot(entry)).collect();
+        dots.into_iter().for_each(|dot| self.drop_dot(dot));
+    }
+
+    /// Drops the entry with this dot, if it is live.
+    pub fn drop_dot(&mut self, Dot { writer, seq }: Dot) {
+        let entry = self.store.entries_within(writer, seq.0, seq.0).next();
+        if let Some(entry) = entry {
+            self.store.note_removal(entry);
+            self.drop_entry(entry);
+        }
+    }
+
     /// Lets it write into a full store.
     pub fn lift_limit(&mut self) {
         self.limit_bytes = usize::MAX;
@@ -239,6 +255,13 @@ impl<'s> Write<'s> {
     /// How many changes there are so far.
     pub fn changes(&self) -> usize {
         self.done.len()
+    }
+
+    /// Whether it has dropped a value of another writer. Totals of counters do not count.
+    pub fn has_dropped_foreign_value(&self) -> bool {
+        let is_foreign =
+            |dot: &Dot, cell: &Cell| dot.writer != self.writer && cell.has_value() && !cell.leaf.is_counter();
+        self.done.iter().any(|done| matches!(done, Done::Dropped { dot, cell, .. } if is_foreign(dot, cell)))
     }
 
     /// How many dots it has made.

@@ -4,11 +4,10 @@ use super::call::Post;
 use super::url::Url;
 use crate::refusal::{Refusal, quoted};
 use crate::store::Store;
-use crate::time::Timestamp;
 use crate::types::bound::Bound;
 use crate::types::operation::{Operation, keyed, take_text};
 use crate::types::rights;
-use crate::values::cell::{Cell, DataType};
+use crate::values::cell::DataType;
 use crate::values::json::{self, Json, Members};
 use crate::values::number;
 use crate::views::Views;
@@ -70,10 +69,9 @@ impl Condition {
         name
     }
 
-    pub fn is_reached(&self, store: &Store, views: &Views, now: Timestamp) -> Result<bool, Refusal> {
+    pub fn is_reached(&self, store: &Store, views: &Views) -> Result<bool, Refusal> {
         match self {
-            Self::Key(name, data_type, bound) => Ok(!store.has_counter_ended(&Cell::of_key(name, *data_type), now)
-                && bound.is_reached(store, name, *data_type)),
+            Self::Key(name, data_type, bound) => Ok(bound.is_reached(store, name, *data_type)),
             Self::View(name, until) => views.get(name)?.has_reached(until),
         }
     }

@@ -69,7 +69,9 @@ impl Bound {
 
     /// Whether the value of a key has reached it.
     pub fn is_reached(&self, store: &Store, name: &str, data_type: DataType) -> bool {
-        let Some(cell) = store.find(&Cell::of_key(name, data_type)) else { return false };
+        let Some(cell) = store.find_value(&Cell::of_key(name, data_type)).filter(|cell| store.is_visible(*cell)) else {
+            return false;
+        };
         match self {
             Self::Number(bound) => {
                 let order = number::compare_values(&value(store, cell, data_type), bound);

@@ -22,7 +22,8 @@ pub fn add(write: &mut Write<'_>, cell: &Cell, up: u64, down: u64) -> Result<(),
     let own = found.and_then(|found| store.entry_of_writer(found, write.writer()));
     let by = i128::from(up) - i128::from(down);
     let sum = own.map_or(0, |own| total::amount(cell.leaf, store.payload(own))) + by;
-    let value = found.map_or(0, |found| store.count(found)) + by;
+    let any = found.or_else(|| store.find_value(cell));
+    let value = any.and_then(|any| store.visible_count(any)).unwrap_or(0) + by;
     if !is_within_bounds(cell, sum) || !is_within_bounds(cell, value) {
         return Err(Refusal::Overflow);
     }
@@ -136,7 +137,8 @@ pub fn drop_obsolete_deductions(write: &mut Write<'_>, cell: &Cell) {
     obsolete.into_iter().for_each(|(entry, _)| write.drop_entry(entry));
 }
 
-/// Subtracts from the writer's total an earlier one, of this sequence number, that another replica has deleted concurrently.
+/// Subtracts from the writer's total an earlier one, of this sequence number, that another replica
+/// has deleted concurrently. It starts the total again, for members that cannot read a baseline.
 pub fn subtract_deleted(write: &mut Write<'_>, cell: &Cell, (seq, deleted): (u64, i128)) -> Result<(), Refusal> {
     let writer = write.writer();
     let Some((own, total)) = total_of(write.store(), cell, writer) else { return Ok(()) };
@@ -164,11 +166,14 @@ pub fn total_of(store: &Store, cell: &Cell, writer: WriterId) -> Option<(EntryRe
     Some((entry, total::amount(cell.leaf, store.payload(entry))))
 }
 
-/// Appends the sum.
-pub fn read(store: &Store, cell: CellRef, json: &mut String) {
-    let count = store.count(cell);
+/// Appends the sum. Returns false, and appends nothing, if the counter has expired.
+pub fn read(store: &Store, cell: CellRef, leaf: DataType, json: &mut String) -> bool {
+    let Some(count) = store.visible_count(cell) else { return false };
+    // A decrement may arrive before the increment that covers it.
+    let count = if leaf == DataType::BCounter { count.max(0) } else { count };
     // WebAssembly divides 128 bits in software.
     json.push_str(&i64::try_from(count).map_or_else(|_| count.to_string(), |count| count.to_string()));
+    true
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::values::payload::as_text;
 /// written again.
 pub fn set(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool) -> Result<(), Refusal> {
     let store = write.store();
-    let entries: Vec<EntryRef> = store.find(cell).into_iter().flat_map(|found| store.entries(found)).collect();
+    let entries: Vec<EntryRef> = store.find(cell).into_iter().flat_map(|found| store.visible(found)).collect();
     let (beaten, unbeaten): (Vec<_>, Vec<_>) = entries
         .into_iter()
         .partition(|entry| better(cell.leaf, value, as_text(store.payload(*entry))) == Ordering::Greater);
@@ -33,7 +33,7 @@ pub fn set(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool) -> Res
 /// Appends the extreme.
 pub fn read(store: &Store, cell: CellRef, leaf: DataType, json: &mut String) {
     let best = store
-        .entries(cell)
+        .visible(cell)
         .max_by(|a, b| {
             let (a, b) = (as_text(store.payload(*a)), as_text(store.payload(*b)));
             // One number may have been written in two ways (`1.5`, `1.50`): all replicas read the same one.

@@ -13,7 +13,7 @@ pub fn set(write: &mut Write<'_>, cell: &Cell, on: bool) -> Result<(), Refusal> 
 /// Appends `true` or `false`; of concurrent statements, `wins` holds.
 pub fn read(store: &Store, cell: CellRef, wins: bool, json: &mut String) {
     let said = |entry| store.payload(entry) == [1];
-    let on = if wins { store.entries(cell).any(said) } else { store.entries(cell).all(said) };
+    let on = if wins { store.visible(cell).any(said) } else { store.visible(cell).all(said) };
     json.push_str(if on { "true" } else { "false" });
 }
 

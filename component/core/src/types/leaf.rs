@@ -6,9 +6,7 @@ use crate::store::{CellRef, Store, Write};
 use crate::types::expiry::{self, Lasting};
 use crate::types::operation::Operation;
 use crate::types::{counter, extreme, flag, register, rights, set};
-use crate::values::catalog::Catalog;
 use crate::values::cell::{Cell, DataType};
-use crate::values::payload::expiry::target;
 
 /// Applies an operation to a cell, whose type is not a map. `lasting`: what was said of the end of all that a request writes.
 pub fn apply(
@@ -19,31 +17,35 @@ pub fn apply(
     stamp: Stamp,
 ) -> Result<(), Refusal> {
     let (operation, own) = operation.parts();
-    let allowed = match operation {
-        Operation::Add(elements) if cell.leaf == DataType::TwoPSet => {
-            Some(Operation::Add(set::never_removed(write.store(), cell, elements)))
-        }
-        _ => None,
-    };
-    let operation = allowed.as_ref().unwrap_or(operation);
-    let (lasting, made) = (own.or(lasting), write.made());
-    if write.store().has_counter_ended(cell, stamp.time()) {
-        // Its removal is put off, and a new one begins.
-        counter::delete(write, cell, None)?;
-        if cell.leaf == DataType::BCounter {
-            write.drop_cell(&Catalog::Rights.cell(&cell.name));
-        }
-        write.remove_element(&cell.expiry(), &target(cell.leaf, &[]));
+    let ttl = own.or(lasting);
+    if ttl.is_none() && !expiry::has_statements(write.store(), cell) {
+        return apply_plain(write, cell, operation, false, stamp);
     }
-    apply_plain(write, cell, operation, lasting.is_some(), stamp)?;
-    if lasting.is_none() && write.made() == made && !matches!(operation, Operation::Remove(_)) {
-        return Ok(());
+    match operation {
+        Operation::Remove(elements) if cell.leaf == DataType::OrSet => {
+            set::remove(write, cell, elements)?;
+            elements.iter().for_each(|element| expiry::remove(write, cell, element.as_bytes()));
+            Ok(())
+        }
+        Operation::Add(elements) | Operation::Remove(elements) => elements.iter().try_for_each(|element| {
+            let one = std::slice::from_ref(element);
+            let is_add = matches!(operation, Operation::Add(_));
+            if is_add && set::is_finally_removed(write.store(), cell, element) {
+                return Ok(());
+            }
+            expiry::write_item(write, (cell, element.as_bytes()), ttl, stamp, |write, cell| match is_add {
+                true => set::add(write, cell, one, ttl.is_some()),
+                false => set::remove(write, cell, one),
+            })
+        }),
+        _ => expiry::write_item(write, (cell, &[]), ttl, stamp, |write, cell| {
+            apply_plain(write, cell, operation, ttl.is_some(), stamp)
+        }),
     }
-    expiry::note(write, cell, operation, lasting, stamp)
 }
 
-/// `renews`: what is there already is written again, so that it outlives its removal by a replica that has not heard yet that it ends
-/// later.
+/// With `renews`, a value that is already there is written again under a new dot. It then survives
+/// even if this extension of its TTL arrives after the old entry was collected.
 fn apply_plain(
     write: &mut Write<'_>,
     cell: &Cell,
@@ -108,12 +110,15 @@ pub fn number(store: &Store, cell: CellRef, leaf: DataType) -> Option<String> {
     json.starts_with(|first: char| first == '-' || first.is_ascii_digit()).then_some(json)
 }
 
-/// Appends the value of a cell to a JSON text.
-pub fn read(store: &Store, cell: CellRef, leaf: DataType, json: &mut String) {
+/// Appends the value of a cell to a JSON text. Returns false, and appends nothing, if it has expired.
+pub fn read(store: &Store, cell: CellRef, leaf: DataType, json: &mut String) -> bool {
+    if !leaf.is_counter() && !store.is_visible(cell) {
+        return false;
+    }
     match leaf {
-        // A decrement may arrive before the increment that covers it.
-        DataType::BCounter => json.push_str(&store.count(cell).max(0).to_string()),
-        DataType::GCounter | DataType::PnCounter | DataType::LexCounter => counter::read(store, cell, json),
+        DataType::GCounter | DataType::PnCounter | DataType::BCounter | DataType::LexCounter => {
+            return counter::read(store, cell, leaf, json);
+        }
         DataType::GSet | DataType::OrSet => set::read(store, cell, json),
         DataType::RwSet | DataType::TwoPSet => set::read_remove_wins(store, cell, json),
         DataType::LwwRegister => register::read_last(store, cell, json),
@@ -132,4 +137,5 @@ pub fn read(store: &Store, cell: CellRef, leaf: DataType, json: &mut String) {
             unreachable!("no cell of this type has a value")
         }
     }
+    true
 }

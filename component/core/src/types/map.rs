@@ -63,10 +63,18 @@ fn under<'s>(
     path: Vec<Rc<str>>,
 ) -> impl Iterator<Item = (&'s Cell, CellRef)> + use<'s> {
     // The least leaf type makes this the lower end of the subtree's range.
-    let from = Cell { name: name.into(), key_type, path, leaf: DataType::GCounter };
+    let from = Cell { name: name.into(), key_type, path, leaf: DataType::GCounter, generation: 0 };
     let cells = store.cells_from(&from);
     cells.take_while(move |(cell, _)| {
         (&cell.name, cell.key_type) == (&from.name, from.key_type) && cell.is_under(&from.path)
+    })
+}
+
+/// The cells with values, and of a counter's generations only the first, which reads as all.
+fn leaves<'s>(cells: impl Iterator<Item = (&'s Cell, CellRef)>) -> impl Iterator<Item = (&'s Cell, CellRef)> {
+    let mut last: Option<&Cell> = None;
+    cells.filter(move |(cell, _)| {
+        cell.has_value() && !last.replace(cell).is_some_and(|last| cell.generation > 0 && cell.has_base(last))
     })
 }
 
@@ -95,7 +103,7 @@ pub fn read(store: &Store, name: &str, key_type: DataType, json: &mut String) ->
 
 /// The same of these fields alone. A map that has none of them is empty then.
 pub fn read_fields(store: &Store, name: &str, fields: &[String], json: &mut String) -> bool {
-    let exists = store.has_key(name, DataType::Map);
+    let exists = store.has_visible_key(name, DataType::Map);
     if exists {
         let cells = fields.iter().flat_map(|field| under(store, name, DataType::Map, vec![field.as_str().into()]));
         Tree::of(store, cells).render(json);
@@ -118,12 +126,12 @@ pub fn field(store: &Store, name: &str, key_type: DataType, field: &Rc<str>) -> 
 /// The fields of a map that hold a number, with their types and numbers, greatest first; of equal ones by name. `None`: there is no
 /// such map.
 pub fn top(store: &Store, name: &str, count: usize) -> Option<Vec<(Rc<str>, DataType, String)>> {
-    let fields = store.cells_of_key(name, DataType::Map).filter(|(cell, _)| cell.path.len() == 1);
+    let fields = leaves(store.cells_of_key(name, DataType::Map)).filter(|(cell, _)| cell.path.len() == 1);
     let numbers = fields.filter_map(|(cell, found)| {
         let number = leaf::number(store, found, cell.leaf)?;
         Some((cell.path[0].clone(), cell.leaf, number))
     });
-    store.has_key(name, DataType::Map).then(|| greatest(numbers, count))
+    store.has_visible_key(name, DataType::Map).then(|| greatest(numbers, count))
 }
 
 /// So many of the greatest numbers, greatest first; equal ones in the order in which they came.
@@ -142,17 +150,19 @@ pub fn greatest<N>(all: impl Iterator<Item = (N, DataType, String)>, count: usiz
 impl Tree {
     fn of<'s>(store: &'s Store, cells: impl Iterator<Item = (&'s Cell, CellRef)>) -> Self {
         let mut tree = Self::default();
-        for (cell, found) in cells.filter(|(cell, _)| cell.has_value()) {
+        for (cell, found) in leaves(cells) {
             tree.add(store, cell, found);
         }
         tree
     }
 
     fn add(&mut self, store: &Store, cell: &Cell, found: CellRef) {
+        let mut value = String::new();
+        if !leaf::read(store, found, cell.leaf, &mut value) {
+            return;
+        }
         let (last, way) = cell.path.split_last().expect("a map's cells have a path");
         let inner = way.iter().fold(self, |tree, field| &mut tree.fields.entry(field.clone()).or_default().map);
-        let mut value = String::new();
-        leaf::read(store, found, cell.leaf, &mut value);
         inner.fields.entry(last.clone()).or_default().leaves.push((cell.leaf, value));
     }
 

@@ -4,7 +4,7 @@
 
 use crate::ids::clock::Stamp;
 use crate::refusal::Refusal;
-use crate::store::{CellRef, Store, Write};
+use crate::store::{CellRef, EntryRef, Store, Write};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::as_text;
 
@@ -21,7 +21,7 @@ pub fn set(write: &mut Write<'_>, cell: &Cell, value: &str, stamp: Stamp) -> Res
 /// Writes the first value. Another one is refused; the same again changes nothing, so that a request may be repeated, but for `renews`:
 /// it is written again.
 pub fn claim(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool, stamp: Stamp) -> Result<(), Refusal> {
-    let Some(found) = write.store().find(cell) else {
+    let Some(found) = write.store().find(cell).filter(|found| write.store().is_visible(*found)) else {
         return Ok(write.put(cell, &[&stamp.to_bytes(), value.as_bytes()].concat())?);
     };
     let first = first(write.store(), found).to_vec();
@@ -30,7 +30,7 @@ pub fn claim(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool, stam
         return Err(Refusal::AlreadySet(set.to_owned()));
     }
     if renews {
-        write.drop_cell(cell);
+        write.drop_entries(write.store().visible(found).collect::<Vec<_>>());
         write.put(cell, &first)?;
     }
     Ok(())
@@ -42,21 +42,26 @@ pub fn read_first(store: &Store, cell: CellRef, json: &mut String) {
 }
 
 fn first(store: &Store, cell: CellRef) -> &[u8] {
+    store.payload(winning_claim(store, cell).expect("the caller has checked that the cell is visible"))
+}
+
+/// The entry that an `ivar` reads as; `None` if all its claims have expired.
+pub fn winning_claim(store: &Store, cell: CellRef) -> Option<EntryRef> {
     let order = |entry: &_| (&store.payload(*entry)[..Stamp::BYTES], store.dot(*entry));
-    store.payload(store.entries(cell).min_by_key(order).expect("a cell that is found has an entry"))
+    store.visible(cell).min_by_key(order)
 }
 
 /// Appends the value with the greatest clock; of equal clocks, that of the greatest writer.
 pub fn read_last(store: &Store, cell: CellRef, json: &mut String) {
     // The clock is big-endian, so clocks compare as bytes.
     let order = |entry: &_| (&store.payload(*entry)[..Stamp::BYTES], store.dot(*entry));
-    let last = store.entries(cell).max_by_key(order).expect("a cell that is found has an entry");
+    let last = store.visible(cell).max_by_key(order).expect("a cell that is found has an entry");
     json.push_str(as_text(&store.payload(last)[Stamp::BYTES..]));
 }
 
 /// Appends all values as an array.
 pub fn read_all(store: &Store, cell: CellRef, json: &mut String) {
-    let mut values: Vec<&str> = store.entries(cell).map(|entry| as_text(store.payload(entry))).collect();
+    let mut values: Vec<&str> = store.visible(cell).map(|entry| as_text(store.payload(entry))).collect();
     values.sort_unstable();
     values.dedup();
     json.push('[');

@@ -10,7 +10,7 @@ use super::counter;
 use super::operation::Operation;
 use crate::ids::dot::{Dot, Seq};
 use crate::refusal::{Refusal, quoted};
-use crate::store::{EntryRef, Store, Write};
+use crate::store::{Lease, Store, TtlFormat, Write};
 use crate::time::Timestamp;
 use crate::values::catalog::Catalog;
 use crate::values::cell::{Cell, DataType};
@@ -18,23 +18,16 @@ use crate::values::cell::{Cell, DataType};
 /// The name of a counter, and by how much an operation decrements it.
 pub type Need = (String, u64);
 
-/// Stored as `[amount, until]`.
-struct Lease {
-    entry: EntryRef,
-    amount: i128,
-    until: Timestamp,
-}
-
+/// The leases of a counter, without those that have expired with it.
 fn leases<'s>(store: &'s Store, name: &str) -> impl Iterator<Item = Lease> + use<'s> {
-    store.find(&Catalog::Rights.cell(name)).into_iter().flat_map(|found| store.entries(found)).filter_map(|entry| {
-        let (amount, until): (u64, u64) = serde_json::from_slice(store.payload(entry)).ok()?;
-        Some(Lease { entry, amount: amount.into(), until: Timestamp(until) })
-    })
+    let item = store.item(&Cell::of_key(name, DataType::BCounter), &[]);
+    store.leases(name).filter(move |lease| !item.lifetime_at(lease.taken).is_some_and(|it| it.has_expired(store.now())))
 }
 
 /// The rights of a counter, less those of some leases.
 fn left(store: &Store, name: &str, counts: impl Fn(&Lease) -> bool) -> i128 {
-    let all = store.find(&Cell::of_key(name, DataType::BCounter)).map_or(0, |found| store.count(found));
+    let found = store.find_value(&Cell::of_key(name, DataType::BCounter));
+    let all = found.and_then(|found| store.visible_count(found)).unwrap_or(0);
     all - leases(store, name).filter(counts).map(|lease| lease.amount).sum::<i128>()
 }
 
@@ -67,8 +60,7 @@ fn by_counter(needs: &[Need]) -> BTreeMap<&str, i128> {
 /// Refuses needs for which it is no use to wait.
 pub fn check(store: &Store, needs: &[Need], now: Timestamp) -> Result<(), Refusal> {
     for (name, needed) in by_counter(needs) {
-        let has_ended = store.has_counter_ended(&Cell::of_key(name, DataType::BCounter), now);
-        let rest = if has_ended { 0 } else { left(store, name, |lease| lease.until < now).max(0) };
+        let rest = left(store, name, |lease| lease.until < now).max(0);
         if rest < needed {
             let locked = Some(locked(store, name, now)).filter(|locked| *locked > 0);
             let more = locked.map(|locked| {
@@ -103,7 +95,9 @@ pub fn must_give_way(store: &Store, needs: &[Need], own: &[Dot], now: Timestamp)
 /// Writes a lease, and gives its dot.
 pub fn lease(write: &mut Write<'_>, (name, amount): &Need, until: Timestamp) -> Result<Dot, Refusal> {
     let dot = Dot { writer: write.writer(), seq: Seq(write.first() + write.made()) };
-    write.put(&Catalog::Rights.cell(name), format!("[{amount},{}]", until.0).as_bytes())?;
+    let has_generations = write.store().ttl_format == TtlFormat::Generations;
+    let taken = if has_generations { format!(",{}", write.store().now().0) } else { String::new() };
+    write.put(&Catalog::Rights.cell(name), format!("[{amount},{}{taken}]", until.0).as_bytes())?;
     Ok(dot)
 }
 
@@ -118,9 +112,11 @@ pub fn attach(operations: &mut [(String, DataType, Operation)], leases: &[Dot]) 
     }
 }
 
-/// Decrements by the amount of a lease, which is gone if the counter was deleted or unlocked meanwhile.
+/// Decrements by the amount of a lease, which is gone if the counter was deleted or unlocked
+/// meanwhile, or has expired.
 pub fn spend(write: &mut Write<'_>, cell: &Cell, amount: u64, lease: Dot) -> Result<(), Refusal> {
-    let entry = write.store().entries_within(lease.writer, lease.seq.0, lease.seq.0).next();
+    let store = write.store();
+    let entry = leases(store, &cell.name).map(|it| it.entry).find(|entry| store.dot(*entry) == lease);
     write.drop_entry(entry.ok_or(Refusal::NoRights)?);
     counter::add(write, cell, 0, amount)
 }

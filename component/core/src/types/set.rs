@@ -18,6 +18,7 @@ pub fn add(write: &mut Write<'_>, cell: &Cell, elements: &[String], renews: bool
     for element in elements {
         match cell.leaf {
             DataType::GSet if !renews && !observed(write.store(), cell, element).is_empty() => {}
+            _ if is_finally_removed(write.store(), cell, element) => {}
             DataType::RwSet | DataType::TwoPSet => state(write, cell, element, ADDED)?,
             _ => write.replace(cell, element.as_bytes())?,
         }
@@ -44,7 +45,7 @@ pub fn remove(write: &mut Write<'_>, cell: &Cell, elements: &[String]) -> Result
 pub fn read(store: &Store, cell: CellRef, json: &mut String) {
     let mut last = None;
     json.push('[');
-    for entry in store.entries(cell) {
+    for entry in store.visible(cell) {
         let element = store.payload(entry);
         // What was added concurrently has several entries, which stand side by side.
         if last != Some(element) {
@@ -57,7 +58,7 @@ pub fn read(store: &Store, cell: CellRef, json: &mut String) {
 
 /// Appends the elements of which no removal is left, as an array.
 pub fn read_remove_wins(store: &Store, cell: CellRef, json: &mut String) {
-    let entries: Vec<&[u8]> = store.entries(cell).map(|entry| store.payload(entry)).collect();
+    let entries: Vec<&[u8]> = store.visible(cell).map(|entry| store.payload(entry)).collect();
     json.push('[');
     for same in entries.chunk_by(|a, b| a[1..] == b[1..]) {
         if same.iter().all(|payload| payload[0] == ADDED) {
@@ -76,20 +77,19 @@ fn push_element(json: &mut String, element: &[u8]) {
 
 fn observed(store: &Store, cell: &Cell, element: &str) -> Vec<EntryRef> {
     let found = store.find(cell).into_iter();
-    found.flat_map(|found| store.entries_of_element(found, element.as_bytes())).collect()
+    found.flat_map(|found| store.visible_of_element(found, element.as_bytes())).collect()
 }
 
 /// Whether a set has an element (canonical JSON).
 pub fn has(store: &Store, cell: CellRef, leaf: DataType, element: &str) -> bool {
-    let mut found = store.entries_of_element(cell, element.as_bytes()).peekable();
+    let mut found = store.visible_of_element(cell, element.as_bytes()).peekable();
     found.peek().is_some() && (!leaf.keeps_removals() || found.all(|entry| store.payload(entry)[0] == ADDED))
 }
 
-/// Those of these elements that a two-phase set may still take.
-pub fn never_removed(store: &Store, cell: &Cell, elements: &[String]) -> Vec<String> {
-    let is_kept =
-        |element: &&String| observed(store, cell, element).iter().all(|entry| store.payload(*entry)[0] == ADDED);
-    elements.iter().filter(is_kept).cloned().collect()
+/// Whether an element was removed from a two-phase set, which then ignores additions of it.
+pub fn is_finally_removed(store: &Store, cell: &Cell, element: &str) -> bool {
+    cell.leaf == DataType::TwoPSet
+        && observed(store, cell, element).iter().any(|entry| store.payload(*entry)[0] == REMOVED)
 }
 
 /// Whether an element was added. (JSON never begins with the byte that marks a removal.)

@@ -7,7 +7,9 @@ use crate::ids::observed::Observed;
 use crate::refusal::Refusal;
 use crate::store::{Range, RemovedTotals, Store, Write};
 use crate::time::Timestamp;
+use crate::types::once::Once;
 use crate::types::operation::Operation;
+use crate::types::retries::Retried;
 use crate::types::{apply, read};
 use crate::values::cell::DataType;
 use crate::values::json::{self, Json};
@@ -44,23 +46,62 @@ impl Site {
         operation: &str,
         observed: Option<&Observed>,
     ) -> Result<DotSet, Refusal> {
+        self.transact(data_type, operation, observed, None)
+    }
+
+    /// Applies an operation as an attempt of the one request that has an idempotency key.
+    pub fn run_once(&mut self, data_type: DataType, operation: &str) {
+        let once = Once { key: "once".into(), digest: 1 };
+        self.transact(data_type, operation, None, Some(once)).expect("the test gives a good operation");
+    }
+
+    /// Merges the attempts that the store reports, as a replica does.
+    pub fn merge_attempts(&mut self) {
+        for key in self.store.take_retried_keys() {
+            for retried in Retried::all(&self.store, &key) {
+                self.store.remove(retried.stale_entries(&self.store));
+                retried.0.iter().for_each(|it| self.store.watch_attempt(&key, it.record, &it.effect));
+                for cancellation in retried.cancellations(&self.store) {
+                    let mut write = Write::begin(&mut self.store, self.writer, usize::MAX);
+                    cancellation.write(&mut write).expect("the store has no limit");
+                    write.commit();
+                }
+            }
+        }
+        self.store.assert_sound();
+    }
+
+    fn transact(
+        &mut self,
+        data_type: DataType,
+        operation: &str,
+        observed: Option<&Observed>,
+        once: Option<Once>,
+    ) -> Result<DotSet, Refusal> {
         let Json::Object(members) = json::read(operation).expect("the test gives JSON") else {
             panic!("the test gives an object");
         };
         let operation = Operation::parse(data_type, members, true)?;
         let mut write = Write::begin(&mut self.store, self.writer, usize::MAX).observing(observed);
         apply(&mut write, NAME, data_type, &operation, self.stamp)?;
+        once.map_or(Ok(()), |once| once.remember(&mut write, self.stamp))?;
         self.stamp = Stamp(self.stamp.0 + 1);
         let dots = write.commit();
         self.store.assert_sound();
         Ok(dots)
     }
 
-    /// Has its clock show this time, and removes what has ended by then.
+    /// Sets its clock, which hides expired entries, and collects them at once.
     pub fn set_time(&mut self, now: Timestamp) {
-        self.stamp = self.stamp.max(Stamp::at(now));
-        self.store.end(now);
+        self.set_clock(now);
+        self.store.collect_expired(now);
         self.store.assert_sound();
+    }
+
+    /// Sets its clock without collecting anything, like a replica that cannot read its inbox.
+    pub fn set_clock(&mut self, now: Timestamp) {
+        self.stamp = self.stamp.max(Stamp::at(now));
+        self.store.set_time(now);
     }
 
     /// The value; `None` if the key does not exist.

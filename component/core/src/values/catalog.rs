@@ -29,7 +29,13 @@ impl Catalog {
 
     /// The cell for the view, trigger or counter of this name.
     pub fn cell(self, name: &str) -> Cell {
-        Cell { name: self.key().into(), key_type: DataType::Map, path: vec![name.into()], leaf: DataType::Catalog }
+        Cell {
+            name: self.key().into(),
+            key_type: DataType::Map,
+            path: vec![name.into()],
+            leaf: DataType::Catalog,
+            generation: 0,
+        }
     }
 
     /// The inverse of [`Self::cell`].

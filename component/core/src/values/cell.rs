@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use super::payload::expiry;
 use crate::ids::digest::hash;
 
 /// The types of values. The numbers stand on the wire: never change one.
@@ -159,14 +160,11 @@ impl DataType {
             Self::GSet | Self::OrSet => payload,
             // The first byte tells whether it was added or removed.
             Self::RwSet | Self::TwoPSet => &payload[1..],
-            Self::Expiry => &payload[EXPIRY_TARGET..],
+            Self::Expiry => expiry::target_of(payload),
             _ => &[],
         }
     }
 }
-
-/// Where in the payload of an expiry it is said what ends; before that stand a clock and a time.
-pub const EXPIRY_TARGET: usize = 14;
 
 /// See [`Cell::type_number`].
 pub const IN_PAIR: u8 = 0x80;
@@ -195,12 +193,31 @@ pub struct Cell {
     pub path: Vec<Rc<str>>,
     /// The type of what the cell holds.
     pub leaf: DataType,
+    /// 0 in the *base cell*. A counter with a TTL counts in *generation cells*, so that a writer can
+    /// start again at zero while its expired total is still stored. Then this is the creation time
+    /// in milliseconds since 1970. Baselines, repeats and sums have the generation of their totals.
+    pub generation: u64,
 }
 
 impl Cell {
     /// The only cell of a key of a plain type. For a map it is the lower end of the map's range, and holds nothing.
     pub fn of_key(name: &str, key_type: DataType) -> Self {
-        Self { name: name.into(), key_type, path: Vec::new(), leaf: key_type }
+        Self { name: name.into(), key_type, path: Vec::new(), leaf: key_type, generation: 0 }
+    }
+
+    /// The same cell in another generation.
+    pub fn in_generation(&self, generation: u64) -> Self {
+        Self { generation, ..self.clone() }
+    }
+
+    /// The same cell in generation 0.
+    pub fn base(&self) -> Self {
+        self.in_generation(0)
+    }
+
+    /// Whether the two differ at most in their generation.
+    pub fn has_base(&self, other: &Self) -> bool {
+        (self.leaf, self.key_type, &self.name, &self.path) == (other.leaf, other.key_type, &other.name, &other.path)
     }
 
     /// Whether the invariant and the bounds hold; false for what only a broken or hostile frame can bring.
@@ -216,15 +233,18 @@ impl Cell {
             }
             plain => self.path.is_empty() && (self.leaf == plain || self.leaf == DataType::Expiry),
         };
-        form && is_name(&self.name)
+        let counts =
+            self.leaf.is_counter() || matches!(self.leaf, DataType::Baseline | DataType::Repeat | DataType::Fold);
+        form && (self.generation == 0 || (counts && self.generation < expiry::TIME_END))
+            && is_name(&self.name)
             && self.path.len() <= PATH_MAX_FIELDS
             && self.path.iter().all(|field| is_name(field))
             && self.path.iter().map(|field| field.len()).sum::<usize>() <= PATH_MAX_BYTES
     }
 
-    /// The cell that says when entries of this one end.
+    /// The cell with the deadlines of this one, for all its generations.
     pub fn expiry(&self) -> Self {
-        Self { leaf: DataType::Expiry, ..self.clone() }
+        Self { leaf: DataType::Expiry, generation: 0, ..self.clone() }
     }
 
     /// The cell with the baselines of this counter.
@@ -255,8 +275,10 @@ impl Cell {
     /// A hash by which a client names a cell that it has read.
     pub fn hash(&self) -> u32 {
         let texts = [&self.name].into_iter().chain(&self.path).map(|text| text.as_bytes());
+        let generation = self.generation.to_be_bytes();
+        let generation = (self.generation > 0).then_some(&generation[..]);
         // The lower half is as good as the whole.
-        hash(texts.chain([&[self.type_number()][..]])) as u32
+        hash(texts.chain([&[self.type_number()][..]]).chain(generation)) as u32
     }
 
     /// The number of its leaf's type, marked if it is in a pair: a map of the same name may have the same path.
@@ -266,6 +288,7 @@ impl Cell {
 
     /// Bytes that the cell takes on the heap and on the wire, roughly.
     pub fn text_bytes(&self) -> usize {
-        self.name.len() + self.path.iter().map(|field| field.len() + 8).sum::<usize>()
+        let generation = if self.generation > 0 { 10 } else { 0 };
+        generation + self.name.len() + self.path.iter().map(|field| field.len() + 8).sum::<usize>()
     }
 }

@@ -351,8 +351,9 @@ fn brother<'a>(last: Option<&Cell>, cell: &'a Cell) -> Option<&'a str> {
     let last = last?;
     let (field, path) = cell.path.split_last()?;
     let (_, last_path) = last.path.split_last()?;
-    let is_alike =
-        (&last.name, last.key_type, last.leaf) == (&cell.name, cell.key_type, cell.leaf) && last_path == path;
+    let is_alike = (&last.name, last.key_type, last.leaf, last.generation)
+        == (&cell.name, cell.key_type, cell.leaf, cell.generation)
+        && last_path == path;
     is_alike.then_some(&**field)
 }
 

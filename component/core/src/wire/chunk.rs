@@ -378,8 +378,15 @@ const REPEAT: u8 = EXPIRY | BASELINE;
 /// The same for a cell of folding.
 const FOLD: u8 = 0x20;
 
+/// Precedes the generation of a cell, unless that is 0. No type has this number.
+const GENERATION: u8 = 0;
+
 /// Appends a cell.
 pub fn write_cell(out: &mut Writer, cell: &Cell) {
+    if cell.generation > 0 {
+        out.byte(GENERATION);
+        out.number(cell.generation);
+    }
     let mark = match cell.leaf {
         DataType::Expiry if !cell.key_type.has_fields() => EXPIRY,
         DataType::Baseline if !cell.key_type.has_fields() => BASELINE,
@@ -413,7 +420,13 @@ pub fn all_different(cells: Vec<Cell>) -> Result<Vec<Cell>, CodecError> {
 
 /// Reads a cell.
 pub fn read_cell(reader: &mut Reader<'_>) -> Result<Cell, CodecError> {
-    let number = reader.byte()?;
+    let (generation, number) = match reader.byte()? {
+        GENERATION => match reader.number()? {
+            0 => return Err(CodecError::Broken("the generation of a cell")),
+            generation => (generation, reader.byte()?),
+        },
+        number => (0, number),
+    };
     let key_type = type_of(number & !(EXPIRY | BASELINE | FOLD))?;
     let name: Rc<str> = reader.text()?.into();
     let mut leaf = match number & (EXPIRY | BASELINE | FOLD) {
@@ -435,7 +448,7 @@ pub fn read_cell(reader: &mut Reader<'_>) -> Result<Cell, CodecError> {
         }
         leaf = type_of(reader.byte()?)?;
     }
-    let cell = Cell { name, key_type, path, leaf };
+    let cell = Cell { name, key_type, path, leaf, generation };
     if cell.is_valid() { Ok(cell) } else { Err(CodecError::Broken("a cell")) }
 }
 

@@ -1,7 +1,7 @@
 //! Which formats a replica understands.
 //!
 //! Replicas of the first version drop a frame that holds anything unknown to them, even a field of a record; the text that names a
-//! member's host they pass on as it is. So that text tells it: `native+5`. Who says nothing there understands the first version's.
+//! member's host they pass on as it is. So that text tells it: `native+6`. Who says nothing there understands the first version's.
 
 /// The formats of a version. Each has those of the versions before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,8 +23,10 @@ impl Formats {
     pub const WITH_FOLDING: Self = Self(4);
     /// Views, triggers, and the types `bcounter`, `lexcounter`, `twopset` and `pair`.
     pub const WITH_PROGRAMS: Self = Self(5);
+    /// TTLs with spans, covers and generation cells, and idempotency keys with a scope.
+    pub const WITH_GENERATIONS: Self = Self(6);
     /// Those of this version.
-    pub const OWN: Self = Self::WITH_PROGRAMS;
+    pub const OWN: Self = Self::WITH_GENERATIONS;
 
     /// The text of a host whose replica understands these. Where there is no room it says nothing.
     pub fn told_with(self, host: &str, holds_folding: bool) -> String {
@@ -55,7 +57,7 @@ mod tests {
 
     #[test]
     fn a_host_tells_what_it_understands() {
-        assert_eq!(Formats::OWN.told_with("native", false), "native+5");
+        assert_eq!(Formats::OWN.told_with("native", false), "native+6");
         let holding = Formats::OWN.told_with("native", true);
         assert_eq!(Formats::of_host(&holding), ("native", Formats::OWN));
         assert_eq!([&*holding, "native+3", "native+4", "native+5"].map(Formats::lets_fold), [false, false, true, true]);

@@ -19,6 +19,7 @@ use dayfly_core::store::{Range, Ranges, Store, Write};
 use dayfly_core::tally::Tally;
 use dayfly_core::time::Timestamp;
 use dayfly_core::types;
+use dayfly_core::types::expiry::Lasting;
 use dayfly_core::types::operation::Operation;
 use dayfly_core::words::{Layout, Words};
 use serde_json::{Value, json};
@@ -361,6 +362,8 @@ fn frames() -> Vec<(&'static str, Frame)> {
         ("delta-folding", frame(Body::Delta(folding()))),
         ("delta-programs", frame(Body::Delta(programs()))),
         ("link-programs", frame(link(11, None, &programs(), &[]))),
+        ("delta-generations", frame(Body::Delta(generations()))),
+        ("link-generations", frame(link(12, None, &generations(), &[]))),
         ("lease", frame(Body::Lease(lease()))),
         ("fire", frame(Body::Fire("ad/1".to_owned(), 1 << 60))),
         ("snapshot-due", frame(Body::SnapshotDue)),
@@ -417,6 +420,26 @@ fn programs() -> Chunk {
         types::apply(&mut write, "it", data_type, &operation, Stamp(1 << 40)).expect("the operation is valid");
     }
     write.commit();
+    whole(&store)
+}
+
+/// Member format 6: generation cells, statements with spans, and a cover.
+fn generations() -> Chunk {
+    let expiring = |operation| Operation::Lasting(Box::new(operation), Lasting::For(1_000));
+    let field = |name: &str| (name.to_owned(), DataType::PnCounter, Operation::Decrement(2));
+    let mut store = Store::new();
+    for (writer, ms, data_type, operation) in [
+        (FIRST, 0, DataType::GCounter, Operation::Increment(5)),
+        (SECOND, 10, DataType::GCounter, expiring(Operation::Increment(1))),
+        (SECOND, 2_000, DataType::GCounter, Operation::Increment(1)),
+        (SECOND, 2_000, DataType::Map, expiring(Operation::Update(vec![field("a"), field("b")]))),
+    ] {
+        let now = Timestamp((1 << 40) + ms);
+        store.set_time(now);
+        let mut write = Write::begin(&mut store, writer, usize::MAX);
+        types::apply(&mut write, "it", data_type, &operation, Stamp::at(now)).expect("the operation is valid");
+        write.commit();
+    }
     whole(&store)
 }
 

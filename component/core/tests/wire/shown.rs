@@ -238,11 +238,14 @@ pub fn chunk(chunk: &Chunk) -> Value {
 }
 
 fn cell(cell: &Cell) -> Map<String, Value> {
-    let Cell { name, key_type, path, leaf } = cell;
+    let Cell { name, key_type, path, leaf, generation } = cell;
     let mut shown = Map::new();
     shown.insert("key".into(), json!([key_type.name(), &**name]));
     if *key_type == DataType::Map {
         shown.insert("field".into(), json!({ "path": path, "type": leaf.name() }));
+    }
+    if *generation > 0 {
+        shown.insert("generation".into(), json!(generation));
     }
     shown
 }

@@ -1,74 +1,164 @@
-//! The payload of an entry that says when others end.
+//! The payloads of an expiry cell: statements of a deadline, and covers.
+//!
+//! | form | bytes |
+//! |---|---|
+//! | plain statement | stamp (8), deadline (6), target |
+//! | statement with a span | stamp (8), deadline (6), [`SPAN`], born (6), written (6), target |
+//! | cover | stamp (8), deadline (6), [`COVER`], count (2), dots (24 each), target |
+//!
+//! Numbers are big-endian. The target is the type number of the item and, in a set, its element.
+//! The last two forms need member format 6. `store/lifetime.rs` gives them their meaning.
 
 use crate::ids::clock::Stamp;
+use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::structures::codec::CodecError;
 use crate::time::Timestamp;
-use crate::values::cell::{DataType, EXPIRY_TARGET};
+use crate::values::cell::DataType;
 
-/// A statement of when something ends. Of several the latest counts.
+/// Times have 47 bits, which last until the year 6429. Bit 48 marks a lifted deadline.
+pub const TIME_END: u64 = 1 << 47;
+/// The most dots in one cover, so that it fits the smallest frame.
+pub const COVER_DOTS_MAX: usize = 256;
+
+const TIME_BYTES: usize = 6;
+const HEAD_BYTES: usize = Stamp::BYTES + TIME_BYTES;
+const DOT_BYTES: usize = 24;
+/// Tags after the head. Both are greater than any type number, which starts a plain target.
+const SPAN: u8 = 0x80;
+const COVER: u8 = 0x81;
+
+/// A deadline. Of several for one lifetime, the one with the greatest stamp applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expiry {
-    /// When it was made, by hybrid logical clock.
+    /// When it was set, by hybrid logical clock. Writes that keep a deadline keep its stamp.
     pub stamp: Stamp,
-    /// When it ends.
+    /// The deadline.
     pub at: Timestamp,
-    /// It does not end, and `at` is when this statement is not needed any more: by then nobody repeats an earlier one.
+    /// The item does not expire, and `at` is when the statement itself can be dropped.
     pub is_lifted: bool,
 }
 
-/// Times have 47 bits, which last until the year 6429; the highest of 48 marks a lifted one.
-pub const TIME_END: u64 = 1 << 47;
+/// The time during which the writer of a statement knew the item to be alive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Span {
+    /// When the lifetime began.
+    pub born: Timestamp,
+    /// The time of its latest write.
+    pub written: Timestamp,
+}
+
+/// An entry of an expiry cell.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// A statement of a deadline. Member formats before 6 have no span.
+    Statement(Expiry, Option<Span>),
+    /// Assigns the entries with these dots to the lifetime that includes this time.
+    Cover(Timestamp, Vec<Dot>),
+}
 
 impl Expiry {
-    /// The bytes: clock and time, big-endian; then what ends, by its type and, in a set, its element.
+    /// Encodes a plain statement.
     pub fn payload(self, leaf: DataType, element: &[u8]) -> Vec<u8> {
-        let time = self.at.0.min(TIME_END - 1) | if self.is_lifted { TIME_END } else { 0 };
-        [&self.stamp.to_bytes(), &time.to_be_bytes()[2..], &target(leaf, element)].concat()
+        self.encode(&[], leaf, element)
     }
 
-    /// What a payload says that was checked.
+    /// Encodes a statement with a span.
+    pub fn payload_with(self, Span { born, written }: Span, leaf: DataType, element: &[u8]) -> Vec<u8> {
+        self.encode(&[&[SPAN][..], &time_bytes(born, 0), &time_bytes(written, 0)].concat(), leaf, element)
+    }
+
+    fn encode(self, middle: &[u8], leaf: DataType, element: &[u8]) -> Vec<u8> {
+        let time = time_bytes(self.at, if self.is_lifted { TIME_END } else { 0 });
+        [&self.stamp.to_bytes()[..], &time, middle, &[leaf as u8], element].concat()
+    }
+
+    /// Decodes the head of a checked payload.
     pub fn of_payload(payload: &[u8]) -> Self {
-        let mut time = [0; 8];
-        time[2..].copy_from_slice(&payload[Stamp::BYTES..EXPIRY_TARGET]);
-        let time = u64::from_be_bytes(time);
-        let at = Timestamp(time & (TIME_END - 1));
-        Self { stamp: Stamp::of_payload(payload), at, is_lifted: time >= TIME_END }
+        let time = number(&payload[Stamp::BYTES..HEAD_BYTES]);
+        Self { stamp: Stamp::of_payload(payload), at: Timestamp(time & (TIME_END - 1)), is_lifted: time >= TIME_END }
     }
 }
 
-/// A counter is removed so much later than it ends. Of others' totals nobody can write a copy that outlives the removal of what it was
-/// copied from; so a statement that it ends later has to arrive before.
-pub const COUNTER_GRACE_MS: u64 = 1_000;
-
-/// When the statement of a payload that was checked is to be acted on.
-pub fn removal(payload: &[u8]) -> Timestamp {
-    let at = Expiry::of_payload(payload).at;
-    if is_of_counter(payload) { at.plus_ms(COUNTER_GRACE_MS) } else { at }
+/// Encodes a cover of at most [`COVER_DOTS_MAX`] dots. It sets no deadline: `review_at` only says
+/// when to check whether it is still needed.
+pub fn cover(time: Timestamp, review_at: Timestamp, dots: &[Dot], leaf: DataType, element: &[u8]) -> Vec<u8> {
+    let count = u16::try_from(dots.len()).expect("the caller keeps the bound");
+    let mut middle = [&[COVER][..], &count.to_be_bytes()].concat();
+    for Dot { writer, seq } in dots {
+        middle.extend({ writer.0 }.to_be_bytes());
+        middle.extend(seq.0.to_be_bytes());
+    }
+    Expiry { stamp: Stamp::at(time), at: review_at, is_lifted: false }.encode(&middle, leaf, element)
 }
 
-/// Whether what ends by a payload that was checked is a counter.
-pub fn is_of_counter(payload: &[u8]) -> bool {
-    of_target(&payload[EXPIRY_TARGET..]).is_some_and(|(leaf, _)| leaf.is_counter())
+impl Form {
+    /// Decodes a checked payload.
+    pub fn of_payload(payload: &[u8]) -> Self {
+        let expiry = Expiry::of_payload(payload);
+        match &payload[HEAD_BYTES..payload.len() - target_of(payload).len()] {
+            [SPAN, times @ ..] => {
+                let (born, written) = times.split_at(TIME_BYTES);
+                let span = Span { born: Timestamp(number(born)), written: Timestamp(number(written)) };
+                Self::Statement(expiry, Some(span))
+            }
+            [COVER, _, _, dots @ ..] => {
+                let dot = |bytes: &[u8]| Dot {
+                    writer: WriterId(u128::from(number(&bytes[..8])) << 64 | u128::from(number(&bytes[8..16]))),
+                    seq: Seq(number(&bytes[16..])),
+                };
+                Self::Cover(expiry.stamp.time(), dots.chunks(DOT_BYTES).map(dot).collect())
+            }
+            _ => Self::Statement(expiry, None),
+        }
+    }
 }
 
-/// What ends, as it stands in the payload.
+fn time_bytes(time: Timestamp, flag: u64) -> [u8; TIME_BYTES] {
+    let [_, _, bytes @ ..] = (time.0.min(TIME_END - 1) | flag).to_be_bytes();
+    bytes
+}
+
+fn number(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0, |all, byte| all << 8 | u64::from(*byte))
+}
+
+/// Whether a checked payload is a plain statement, which every member format since 1 can read.
+pub fn is_plain(payload: &[u8]) -> bool {
+    payload[HEAD_BYTES] < SPAN
+}
+
+fn find_target(payload: &[u8]) -> Option<&[u8]> {
+    match payload.get(HEAD_BYTES..)? {
+        [SPAN, rest @ ..] => rest.get(2 * TIME_BYTES..),
+        [COVER, high, low, rest @ ..] => rest.get(usize::from(u16::from_be_bytes([*high, *low])) * DOT_BYTES..),
+        plain => Some(plain),
+    }
+}
+
+/// The target of a checked payload.
+pub fn target_of(payload: &[u8]) -> &[u8] {
+    find_target(payload).expect("payloads are checked on decoding")
+}
+
+/// Encodes a target.
 pub fn target(leaf: DataType, element: &[u8]) -> Vec<u8> {
     [&[leaf as u8], element].concat()
 }
 
-/// The type and the element of what ends.
+/// The type and the element of a target.
 pub fn of_target(target: &[u8]) -> Option<(DataType, &[u8])> {
     let (number, element) = target.split_first()?;
     DataType::from_number(*number).map(|leaf| (leaf, element))
 }
 
-/// Whether a payload is of this form; `check_element` checks the element of a set.
+/// Rejects a payload that has none of the three forms. `check_element` checks the element of a set.
 pub fn check(payload: &[u8], check_element: impl FnOnce(&[u8]) -> Result<(), CodecError>) -> Result<(), CodecError> {
-    match payload.get(EXPIRY_TARGET..).and_then(of_target) {
-        Some((leaf, _)) if leaf.has_fields() || leaf.is_hidden() => Err(CodecError::Broken("what ends")),
+    const BROKEN: CodecError = CodecError::Broken("the target of a deadline");
+    match find_target(payload).and_then(of_target) {
+        Some((leaf, _)) if leaf.has_fields() || leaf.is_hidden() => Err(BROKEN),
         Some((leaf, element)) if leaf.is_set() => check_element(element),
         Some((_, [])) => Ok(()),
-        _ => Err(CodecError::Broken("what ends")),
+        _ => Err(BROKEN),
     }
 }
 
@@ -80,22 +170,30 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_statement_is_its_bytes(stamp: u64, at in 0..TIME_END, is_lifted: bool, element in "[a-z]{1,40}") {
-            let expiry = Expiry { stamp: Stamp(stamp), at: Timestamp(at), is_lifted };
-            let element = format!("{element:?}").into_bytes();
-            let payload = expiry.payload(DataType::OrSet, &element);
-            prop_assert_eq!(Expiry::of_payload(&payload), expiry);
-            prop_assert_eq!(of_target(DataType::Expiry.element(&payload)), Some((DataType::OrSet, &element[..])));
-            prop_assert!(check(&payload, |_| Ok(())).is_ok());
+        fn every_form_round_trips(
+            (stamp, is_lifted) in any::<(u64, bool)>(),
+            [at, born, written] in prop::array::uniform3((0..TIME_END).prop_map(Timestamp)),
+            dots in prop::collection::vec(any::<(u128, u64)>(), 0..4),
+        ) {
+            let (expiry, span) = (Expiry { stamp: Stamp(stamp), at, is_lifted }, Span { born, written });
+            let dots: Vec<Dot> = dots.into_iter().map(|(id, seq)| Dot { writer: WriterId(id), seq: Seq(seq) }).collect();
+            for (payload, form) in [
+                (expiry.payload(DataType::OrSet, b"1"), Form::Statement(expiry, None)),
+                (expiry.payload_with(span, DataType::OrSet, b"1"), Form::Statement(expiry, Some(span))),
+                (cover(born, at, &dots, DataType::OrSet, b"1"), Form::Cover(born, dots)),
+            ] {
+                prop_assert!(check(&payload, |_| Ok(())).is_ok());
+                prop_assert_eq!(target_of(&payload), target(DataType::OrSet, b"1"));
+                prop_assert_eq!(Form::of_payload(&payload), form);
+            }
         }
-    }
 
-    #[test]
-    fn only_what_can_end_is_named() {
-        let expiry = Expiry { stamp: Stamp(1), at: Timestamp(2), is_lifted: false };
-        let is_good = |leaf, element: &[u8]| check(&expiry.payload(leaf, element), |_| Ok(())).is_ok();
-        assert!(is_good(DataType::GCounter, b"") && is_good(DataType::GSet, b"1"));
-        assert!(!is_good(DataType::GCounter, b"1") && !is_good(DataType::Map, b"") && !is_good(DataType::Expiry, b""));
-        assert!(check(&[0; EXPIRY_TARGET], |_| Ok(())).is_err() && check(&[], |_| Ok(())).is_err());
+        #[test]
+        fn accepted_bytes_decode(tag in 0x7f..0x83_u8, rest in prop::collection::vec(0..3_u8, 0..40)) {
+            let payload = [&[7; HEAD_BYTES][..], &[tag], &rest].concat();
+            if check(&payload, |_| Ok(())).is_ok() {
+                prop_assert!(!matches!(Form::of_payload(&payload), Form::Statement(_, None)));
+            }
+        }
     }
 }

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::expiry::target;
+use crate::ids::dot::{Dot, Seq};
 use crate::values::cell::{Cell, DataType, IN_PAIR};
 
 const NAME: &str = "\0idempotency-key";
@@ -33,9 +34,17 @@ pub struct Recorded(pub String, pub String, #[serde(default)] pub Option<Effect>
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Effect(pub u64, pub Vec<Added>);
 
-/// A counter by name, path and type; how many dots before this entry's its total was written; and the amount.
+/// A counter by name, path and type; how many dots before the record its total was written; the
+/// amount; and the generation of the counter, which is omitted if it is 0.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Added(String, Vec<String>, u8, pub u64, pub i128);
+pub struct Added(
+    String,
+    Vec<String>,
+    u8,
+    u64,
+    i128,
+    #[serde(default, skip_serializing_if = "Option::is_none")] Option<u64>,
+);
 
 impl Recorded {
     /// `None`: somebody has written something else under the reserved name.
@@ -48,17 +57,34 @@ impl Added {
     /// See the type.
     pub fn new(cell: &Cell, dots_before: u64, amount: i128) -> Self {
         let path = cell.path.iter().map(|field| field.to_string()).collect();
-        Self(cell.name.to_string(), path, cell.type_number(), dots_before, amount)
+        Self(
+            cell.name.to_string(),
+            path,
+            cell.type_number(),
+            dots_before,
+            amount,
+            (cell.generation > 0).then_some(cell.generation),
+        )
+    }
+
+    /// The dot of the total that it wrote, given the dot of the record.
+    pub fn dot(&self, record: Dot) -> Dot {
+        Dot { seq: Seq(record.seq.0.saturating_sub(self.3)), ..record }
+    }
+
+    /// The amount, negative for a decrement.
+    pub fn amount(&self) -> i128 {
+        self.4
     }
 
     /// `None`: it names no counter, or an amount that none can take.
     pub fn counter(&self) -> Option<Cell> {
-        let Self(name, path, number, _, amount) = self;
+        let Self(name, path, number, _, amount, generation) = self;
         let leaf = DataType::from_number(number & !IN_PAIR).filter(|leaf| leaf.is_counter())?;
         let with_fields = if number & IN_PAIR == 0 { DataType::Map } else { DataType::Pair };
         let key_type = if path.is_empty() { leaf } else { with_fields };
         let path = path.iter().map(|field| field.as_str().into()).collect();
-        let cell = Cell { name: name.as_str().into(), key_type, path, leaf };
+        let cell = Cell { name: name.as_str().into(), key_type, path, leaf, generation: generation.unwrap_or(0) };
         (cell.is_valid() && u64::try_from(amount.unsigned_abs()).is_ok()).then_some(cell)
     }
 }

@@ -1,0 +1,119 @@
+//! The clock for TTLs, and when expired entries may be collected.
+//!
+//! Removal replicates, so a replica that removed an item without knowing of its extension would
+//! destroy it everywhere. It therefore waits for a grace period, and then reads its inbox to the end.
+
+use super::Replica;
+use super::barrier::{Mark, PROBE_MS};
+use super::deadlines::Deadline;
+use crate::store::TtlFormat;
+use crate::time::{Timestamp, Turn};
+use crate::wire::formats::Formats;
+
+/// How long an extension may take to reach the broker. Hosts wait less for a confirmation.
+const GRACE_MS: u64 = 15_000;
+/// Collections happen at multiples of this, so that replicas pass through the same state digests.
+const ROUND_MS: u64 = 5_000;
+/// How long a collection waits for its probe and for the check of the inbox.
+const TIMEOUT_MS: u64 = 2 * PROBE_MS as u64;
+
+/// The state of garbage collection for expired entries.
+#[derive(Debug, Default)]
+pub(super) struct Collector {
+    /// How far this replica's clock seems to be ahead. Items expire that much later.
+    clock_ahead_ms: u64,
+    /// The probe that a collection waits for, and when it began.
+    waiting: Option<(Mark, Timestamp)>,
+    not_before: Timestamp,
+    /// Whether the replica has loaded a checkpoint, which may be older than those of its peers.
+    pub has_loaded: bool,
+}
+
+impl Collector {
+    pub fn is_waiting(&self) -> bool {
+        self.waiting.is_some()
+    }
+
+    /// Restarts the grace period. After an outage the other replicas resend their writes too.
+    pub fn postpone(&mut self, now: Timestamp) {
+        (self.waiting, self.not_before) = (None, now.plus_ms(GRACE_MS));
+    }
+}
+
+impl Replica {
+    /// Sets the time by which items expire, and removes expired records.
+    pub(super) fn advance_time(&mut self, now: Timestamp) {
+        self.collector.clock_ahead_ms = self.clock_ahead_ms(now);
+        self.store.set_time(Timestamp(now.0.saturating_sub(self.collector.clock_ahead_ms)));
+        if self.is_due(Deadline::Records, now) && self.store.remove_expired_records() {
+            self.recent_roots.note(self.store.root());
+        }
+    }
+
+    /// Converts a deadline to this replica's clock.
+    pub(super) fn local_time(&self, deadline: Timestamp) -> Timestamp {
+        deadline.plus_ms(self.collector.clock_ahead_ms)
+    }
+
+    pub(super) fn has_older_members(&self, now: Timestamp) -> bool {
+        self.members.without(Formats::WITH_GENERATIONS, now).is_some()
+    }
+
+    pub(super) fn ttl_format(&self, now: Timestamp) -> TtlFormat {
+        if self.has_older_members(now) {
+            TtlFormat::Plain
+        } else if self.repair.is_complete() || self.store.has_ttls_with_generations() {
+            TtlFormat::Generations
+        } else {
+            TtlFormat::Undecided
+        }
+    }
+
+    fn is_short_of_memory(&self) -> bool {
+        self.store.bytes() as u64 > self.config.store_bytes / 2
+    }
+
+    /// How long after its deadline an item is collected.
+    fn grace_ms(&self, now: Timestamp) -> u64 {
+        // Peers with a later checkpoint may yet start. Older members remove expired entries by
+        // themselves, and what they write afterwards can look as if it had expired too.
+        let is_unsure = (self.collector.has_loaded && self.members.len() <= 1) || self.has_older_members(now);
+        if is_unsure && !self.is_short_of_memory() { self.config.retention_ms.max(GRACE_MS) } else { GRACE_MS }
+    }
+
+    /// When the next collection begins, or the present one times out.
+    pub(super) fn collection_due(&self, now: Timestamp) -> Option<Timestamp> {
+        if let Some((_, began)) = self.collector.waiting {
+            // A clock that jumps back must not postpone the timeout.
+            return self.is_awake.then(|| if began > now { now } else { began.plus_ms(TIMEOUT_MS) });
+        }
+        let deadline = self.store.oldest_deadline().filter(|_| self.can_decide() && !self.outage.is_on())?;
+        let at = Timestamp(deadline.plus_ms(self.grace_ms(now)).0.next_multiple_of(ROUND_MS));
+        let not_before = Some(self.collector.not_before).filter(|at| at.since_ms(now) <= GRACE_MS);
+        Some(self.local_time(at)).max(not_before)
+    }
+
+    /// Begins, continues or completes a collection.
+    pub(super) fn collect_expired(&mut self, turn: &mut Turn<'_>) {
+        let is_due = self.is_due(Deadline::Collect, turn.now);
+        if is_due && !self.collector.is_waiting() {
+            self.collector.waiting = Some((self.barrier.mark(), turn.now));
+            return self.check_inbox(turn);
+        }
+        let Some((mark, began)) = self.collector.waiting else { return };
+        self.check_inbox(turn);
+        let has_drained = self.barrier.has_passed(mark) && self.can_decide();
+        let is_sure = has_drained && (self.inbox_check.is_whole() || self.is_short_of_memory());
+        if !is_sure && !is_due {
+            return;
+        }
+        self.collector.waiting = None;
+        self.collector.not_before = if is_sure { turn.now } else { turn.now.plus_ms(ROUND_MS) };
+        // Frames that the inbox has dropped are repaired within a retention.
+        let grace_ms = if is_sure { self.grace_ms(turn.now) } else { self.config.retention_ms.max(GRACE_MS) };
+        let round = began.min(turn.now).0.saturating_sub(self.collector.clock_ahead_ms) / ROUND_MS * ROUND_MS;
+        if has_drained && self.store.collect_expired(Timestamp(round.saturating_sub(grace_ms))) {
+            self.recent_roots.note(self.store.root());
+        }
+    }
+}

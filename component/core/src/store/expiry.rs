@@ -1,0 +1,215 @@
+//! The index of deadlines, and garbage collection of expired entries.
+//!
+//! A deadline only hides entries (`visible.rs`). They are removed later, when the replica knows
+//! that no extension is on its way (`replica/expiry.rs`). Removal makes no dot and needs no frame:
+//! every replica does it by itself, and one that was away learns of it as of any other removal.
+
+use std::collections::BTreeSet;
+
+use super::state::{CellRef, EntryRef, Store};
+use crate::ids::intervals::DotSet;
+use crate::time::Timestamp;
+use crate::values::cell::{Cell, DataType};
+use crate::values::payload::expiry::{Expiry, is_plain, of_target, target, target_of};
+use crate::values::payload::{dependency, request};
+
+/// Identifies an item: its base cell and, in a set, its element.
+pub type ItemKey = (Cell, Vec<u8>);
+
+/// In which format new TTLs may be written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TtlFormat {
+    /// Member format 6: spans, covers and generation cells.
+    #[default]
+    Generations,
+    /// Plain statements, because some member reads nothing else.
+    Plain,
+    /// Plain statements, because this replica is bootstrapping and does not know all members yet.
+    Undecided,
+}
+
+/// Local indexes over the entries of expiry cells, which are given by deadline and slot.
+#[derive(Debug, Default)]
+pub(super) struct Deadlines {
+    /// The time by which reads hide entries.
+    now: Timestamp,
+    /// Idempotency records and token dependencies. Nothing extends them.
+    records: BTreeSet<(Timestamp, u32)>,
+    /// Statements and covers. Every expired lifetime has one here that is at or before `now`.
+    pending: BTreeSet<(Timestamp, u32)>,
+    /// Slots taken out of `pending` because their item outlived them. They return when a
+    /// statement of that item is added or removed.
+    outlived: BTreeSet<u32>,
+    /// How many statements and covers need member format 6.
+    with_generations: usize,
+    /// Items with statements whose entries have changed.
+    changed: BTreeSet<ItemKey>,
+}
+
+/// Whether the entries of this expiry cell are records of the database, and not TTLs of a value.
+pub(super) fn holds_records(cell: &Cell) -> bool {
+    request::is_cell(cell) || dependency::is_cell(cell)
+}
+
+impl Store {
+    /// The time by which reads hide entries.
+    pub fn now(&self) -> Timestamp {
+        self.deadlines.now
+    }
+
+    /// Moves that time, and reports the items that disappear or reappear to views and watches.
+    pub fn set_time(&mut self, now: Timestamp) {
+        let before = std::mem::replace(&mut self.deadlines.now, now);
+        if before == now || self.deadlines.pending.is_empty() {
+            return;
+        }
+        let crossed = self.deadlines.pending.range((before.min(now).plus_ms(1), 0)..=(before.max(now), u32::MAX));
+        for slot in crossed.map(|(_, slot)| *slot).collect::<Vec<_>>() {
+            let entry = self.table.get(slot);
+            let (cell, payload) = (entry.cell, entry.payload.clone());
+            self.report_change(cell, &payload);
+        }
+    }
+
+    /// Whether any item has a TTL.
+    pub fn has_ttls(&self) -> bool {
+        !self.deadlines.pending.is_empty() || !self.deadlines.outlived.is_empty()
+    }
+
+    /// Whether some TTL is stored in member format 6, which shows that the cluster is upgraded.
+    pub fn has_ttls_with_generations(&self) -> bool {
+        self.deadlines.with_generations > 0
+    }
+
+    pub(super) fn has_passed_deadlines(&self) -> bool {
+        self.oldest_deadline().is_some_and(|at| at <= self.now())
+    }
+
+    pub(super) fn cells_with_passed_deadlines(&self) -> impl Iterator<Item = &Cell> {
+        self.deadlines.pending.range(..=(self.now(), u32::MAX)).map(|(_, slot)| self.cell_of(EntryRef(*slot)))
+    }
+
+    /// The earliest deadline that [`Self::collect_expired`] has not handled.
+    pub fn oldest_deadline(&self) -> Option<Timestamp> {
+        self.deadlines.pending.first().map(|(at, _)| *at)
+    }
+
+    /// When the next item may disappear from reads.
+    pub fn next_deadline(&self) -> Option<Timestamp> {
+        self.deadlines.pending.range((self.now().plus_ms(1), 0)..).next().map(|(at, _)| *at)
+    }
+
+    /// When the next record expires.
+    pub fn next_record_deadline(&self) -> Option<Timestamp> {
+        self.deadlines.records.first().map(|(at, _)| *at)
+    }
+
+    /// Removes the expired records. Returns whether there were any.
+    pub fn remove_expired_records(&mut self) -> bool {
+        let expired = self.deadlines.records.range(..=(self.now(), u32::MAX));
+        let gone: DotSet = expired.map(|(_, slot)| self.dot(EntryRef(*slot))).collect();
+        self.remove(gone).changed()
+    }
+
+    /// Removes the lifetimes whose deadline is at or before `horizon`. Returns whether the state
+    /// has changed.
+    pub fn collect_expired(&mut self, horizon: Timestamp) -> bool {
+        let due = self.deadlines.pending.range(..=(horizon, u32::MAX));
+        let items: BTreeSet<ItemKey> = due.map(|(_, slot)| self.item_key(EntryRef(*slot))).collect();
+        let mut gone = DotSet::default();
+        for (cell, element) in &items {
+            let item = self.item(cell, element);
+            let mut entries: Vec<EntryRef> = item.obsolete_covers().collect();
+            for lifetime in item.lifetimes().iter().filter(|lifetime| lifetime.expiry.at <= horizon) {
+                match lifetime.expiry.is_lifted {
+                    true => entries.extend(item.metadata_of(lifetime)),
+                    false => entries.extend(item.entries_of(lifetime)),
+                }
+            }
+            for entry in entries {
+                gone.insert(self.dot(entry));
+            }
+        }
+        let has_changed = self.remove(gone).changed();
+        let Deadlines { pending, outlived, .. } = &mut self.deadlines;
+        while let Some((_, slot)) = pending.first().copied().filter(|(at, _)| *at <= horizon) {
+            pending.pop_first();
+            outlived.insert(slot);
+        }
+        has_changed
+    }
+
+    fn item_key(&self, statement: EntryRef) -> ItemKey {
+        let (leaf, element) = of_target(target_of(self.payload(statement))).expect("payloads are checked on decoding");
+        (Cell { leaf, ..self.cell_of(statement).clone() }, element.to_vec())
+    }
+
+    /// The items with a TTL that have changed since the last call.
+    pub fn take_changed_items(&mut self) -> BTreeSet<ItemKey> {
+        std::mem::take(&mut self.deadlines.changed)
+    }
+
+    /// Notes that a cell has gained or lost an entry. Only called while some item has a TTL.
+    pub(super) fn note_item_change(&mut self, cell: u32, payload: &[u8]) {
+        let cell = self.cell_at(CellRef(cell));
+        if cell.has_value() && self.find(&cell.expiry()).is_some() {
+            let key = (cell.base(), cell.leaf.element(payload).to_vec());
+            self.deadlines.changed.insert(key);
+        }
+    }
+
+    /// Indexes an entry of an expiry cell that has just been linked.
+    pub(super) fn index_deadline(&mut self, slot: u32) {
+        let (cell, payload) = (self.cell_of(EntryRef(slot)), self.payload(EntryRef(slot)));
+        let (at, is_plain) = (Expiry::of_payload(payload).at, is_plain(payload));
+        if holds_records(cell) {
+            self.deadlines.records.insert((at, slot));
+            return;
+        }
+        self.deadlines.with_generations += usize::from(!is_plain);
+        self.deadlines.pending.insert((at, slot));
+        self.review_item(slot);
+    }
+
+    /// The inverse, for an entry that is about to be unlinked.
+    pub(super) fn forget_deadline(&mut self, slot: u32) {
+        let (cell, payload) = (self.cell_of(EntryRef(slot)), self.payload(EntryRef(slot)));
+        let (at, is_plain) = (Expiry::of_payload(payload).at, is_plain(payload));
+        if holds_records(cell) {
+            self.deadlines.records.remove(&(at, slot));
+            return;
+        }
+        self.review_item(slot);
+        self.deadlines.with_generations -= usize::from(!is_plain);
+        self.deadlines.pending.remove(&(at, slot));
+    }
+
+    /// Adding or removing a statement can make any other statement of its item the deciding one.
+    fn review_item(&mut self, slot: u32) {
+        let key = self.item_key(EntryRef(slot));
+        if !self.deadlines.outlived.is_empty() {
+            let (statements, target) = (CellRef(self.table.get(slot).cell), target(key.0.leaf, &key.1));
+            for other in self.entries_of_element(statements, &target).collect::<Vec<_>>() {
+                if self.deadlines.outlived.remove(&other.0) {
+                    let at = Expiry::of_payload(self.payload(other)).at;
+                    self.deadlines.pending.insert((at, other.0));
+                }
+            }
+        }
+        self.deadlines.changed.insert(key);
+    }
+
+    /// Checks the indexes by brute force.
+    pub(super) fn assert_deadlines(&self) {
+        let cells =
+            self.cells_from(&Cell::of_key("", DataType::ALL[0])).filter(|(cell, _)| cell.leaf == DataType::Expiry);
+        let indexed = |slot: u32| (Expiry::of_payload(self.payload(EntryRef(slot))).at, slot);
+        let mut all: Vec<_> = cells.flat_map(|(_, found)| self.entries(found)).map(|entry| indexed(entry.0)).collect();
+        let Deadlines { records, pending, outlived, .. } = &self.deadlines;
+        let mut known: Vec<_> =
+            records.iter().chain(pending).copied().chain(outlived.iter().map(|slot| indexed(*slot))).collect();
+        all.sort_unstable();
+        known.sort_unstable();
+        assert_eq!(known, all, "each entry of an expiry cell is in exactly one index");
+    }
+}

@@ -1,0 +1,331 @@
+use proptest::prelude::*;
+
+use super::*;
+use crate::types::site::Site;
+
+const START: u64 = 1_800_000_000_000;
+
+/// A site whose clock shows so many milliseconds since the start.
+fn at(mut site: Site, ms: u64) -> Site {
+    site.set_time(Timestamp(START + ms));
+    site
+}
+
+fn run(site: &mut Site, data_type: DataType, operation: &str) {
+    site.run(data_type, operation).unwrap_or_else(|refusal| panic!("{operation}: {}", refusal.message()));
+}
+
+#[test]
+fn a_key_ends_with_all_that_was_written_to_it() {
+    for (data_type, operation) in [
+        (DataType::GCounter, r#"{"increment":2"#),
+        (DataType::LwwRegister, r#"{"set":"x""#),
+        (DataType::MaxRegister, r#"{"set":2"#),
+        (DataType::EwFlag, r#"{"enable":true"#),
+        (DataType::IVar, r#"{"set":2"#),
+    ] {
+        let mut site = at(Site::new(1), 0);
+        run(&mut site, data_type, &format!(r#"{operation},"expires_in":10}}"#));
+        site.set_time(Timestamp(START + 9_999));
+        run(&mut site, data_type, &format!("{operation}}}"));
+        assert!(site.read(data_type).is_some(), "{data_type:?}");
+        site.set_time(Timestamp(START + 10_000));
+        assert_eq!(site.read(data_type), None, "a write without an end leaves it as it was: {data_type:?}");
+        assert_eq!((site.store.entry_count(), site.store.oldest_deadline()), (0, None), "{data_type:?}");
+    }
+}
+
+#[test]
+fn elements_end_one_by_one() {
+    for data_type in [DataType::GSet, DataType::OrSet, DataType::RwSet] {
+        let mut site = at(Site::new(1), 0);
+        run(&mut site, data_type, r#"{"add":["a","b"],"expires_in":1}"#);
+        run(&mut site, data_type, r#"{"add":["b","c"],"expires_in":2}"#);
+        run(&mut site, data_type, r#"{"add":["d"]}"#);
+        site.set_time(Timestamp(START + 1_500));
+        assert_eq!(site.read(data_type).as_deref(), Some(r#"["b","c","d"]"#));
+        site.set_time(Timestamp(START + 2_500));
+        assert_eq!(site.read(data_type).as_deref(), Some(r#"["d"]"#));
+        assert_eq!(site.store.entry_count(), 1);
+    }
+}
+
+#[test]
+fn what_is_removed_leaves_no_statement_behind() {
+    let mut site = at(Site::new(1), 0);
+    run(&mut site, DataType::OrSet, r#"{"add":["a"],"expires_in":1}"#);
+    run(&mut site, DataType::OrSet, r#"{"remove":["a"]}"#);
+    assert_eq!(site.store.entry_count(), 0);
+    run(&mut site, DataType::GCounter, r#"{"increment":0,"expires_in":1}"#);
+    assert_eq!(site.store.entry_count(), 0, "there is nothing that could end");
+    run(&mut site, DataType::GCounter, r#"{"increment":1,"expires_in":1}"#);
+    run(&mut site, DataType::GCounter, r#"{"delete":true}"#);
+    assert_eq!(site.store.entry_count(), 0);
+}
+
+#[test]
+fn a_claim_ends_when_it_says_whatever_a_later_one_said() {
+    for (won, lost) in [("60", "3"), ("3", "60")] {
+        let (mut left, mut right) = Site::pair(DataType::IVar, &[]);
+        left = at(left, 0);
+        run(&mut left, DataType::IVar, &format!(r#"{{"set":"a","expires_in":{won}}}"#));
+        right = at(right, 10);
+        run(&mut right, DataType::IVar, &format!(r#"{{"set":"b","expires_in":{lost}}}"#));
+        assert_eq!(Site::agree(&mut left, &mut right, DataType::IVar).as_deref(), Some(r#""a""#));
+        left.set_time(Timestamp(START + 4_000));
+        assert_eq!(left.read(DataType::IVar).is_some(), won == "60", "{won} {lost}");
+        left.set_time(Timestamp(START + 60_000));
+        assert_eq!((left.read(DataType::IVar), left.store.entry_count()), (None, 0));
+    }
+}
+
+#[test]
+fn null_lifts_an_end_that_others_still_repeat() {
+    let (mut left, mut right) = Site::pair(DataType::GCounter, &[r#"{"increment":1,"expires_in":10}"#]);
+    run(&mut left, DataType::GCounter, r#"{"increment":1,"expires_in":null}"#);
+    run(&mut right, DataType::GCounter, r#"{"increment":1}"#);
+    left.take(&right);
+    left.set_time(Timestamp(left.stamp.time().0 + 20_000));
+    assert_eq!(left.read(DataType::GCounter).as_deref(), Some("3"));
+    left.set_time(Timestamp(left.stamp.time().0 + LIFTED_MS));
+    assert_eq!((left.read(DataType::GCounter).as_deref(), left.store.oldest_deadline()), (Some("3"), None));
+}
+
+#[test]
+fn a_renewal_that_changes_nothing_survives_who_has_not_heard_of_it() {
+    for (data_type, operation) in [
+        (DataType::GSet, r#"{"add":["x"]"#),
+        (DataType::OrSet, r#"{"add":["x"]"#),
+        (DataType::RwSet, r#"{"add":["x"]"#),
+        (DataType::IVar, r#"{"set":1"#),
+        (DataType::MaxRegister, r#"{"set":1"#),
+        (DataType::MinRegister, r#"{"set":1"#),
+        (DataType::LwwRegister, r#"{"set":1"#),
+        (DataType::EwFlag, r#"{"enable":true"#),
+        (DataType::Map, r#"{"update":{"f":{"type":"maxregister","set":4}}"#),
+    ] {
+        for end in ["60", "null"] {
+            let (mut awake, mut asleep) = Site::pair(data_type, &[&format!(r#"{operation},"expires_in":10}}"#)]);
+            run(&mut awake, data_type, &format!(r#"{operation},"expires_in":{end}}}"#));
+            let value = awake.read(data_type);
+            asleep.set_time(Timestamp(asleep.stamp.time().0 + 20_000));
+            assert_eq!(asleep.read(data_type), None, "{data_type:?}");
+            assert_eq!(Site::agree(&mut awake, &mut asleep, data_type), value, "{data_type:?} {end}");
+        }
+    }
+}
+
+/// Moves the clocks of sites that collect nothing.
+fn set_clocks<const N: usize>(sites: [&mut Site; N], ms: u64) {
+    sites.into_iter().for_each(|site| site.set_clock(Timestamp(START + ms)));
+}
+
+/// Two sites that share these operations, made at the start.
+fn pair(data_type: DataType, operations: &[&str]) -> (Site, Site) {
+    let (mut left, mut right) = (at(Site::new(1), 0), at(Site::new(2), 0));
+    operations.iter().for_each(|operation| run(&mut left, data_type, operation));
+    right.take(&left);
+    (left, right)
+}
+
+#[test]
+fn a_counter_is_absent_at_its_deadline_and_restarts_at_zero() {
+    for counter in [DataType::GCounter, DataType::PnCounter, DataType::BCounter, DataType::LexCounter] {
+        let (mut left, mut right) = pair(counter, &[r#"{"increment":5,"expires_in":1}"#]);
+        run(&mut right, counter, r#"{"increment":2}"#);
+        set_clocks([&mut left, &mut right], 999);
+        assert_eq!(Site::agree(&mut left, &mut right, counter).as_deref(), Some("7"));
+        set_clocks([&mut left, &mut right], 1_000);
+        assert_eq!((left.read(counter), left.store.visible_key_count(), left.store.key_count()), (None, 0, 1));
+        run(&mut left, counter, r#"{"increment":1,"expires_in":1}"#);
+        run(&mut right, counter, r#"{"increment":1,"expires_in":1}"#);
+        assert_eq!(Site::agree(&mut left, &mut right, counter).as_deref(), Some("2"));
+        left.set_time(Timestamp(START + 2_000));
+        assert_eq!((left.store.entry_count(), left.store.key_count()), (0, 0));
+    }
+}
+
+#[test]
+fn a_write_at_a_stale_site_is_merged_with_the_extended_value() {
+    let field = |by| format!(r#""update":{{"f":{{"type":"gcounter","increment":{by}}}}}"#);
+    for (data_type, [first, extension, stale], alone, merged) in [
+        (DataType::GCounter, [100, 1, 1].map(|by| format!(r#""increment":{by}"#)), "1", "102"),
+        (DataType::BCounter, [100, 0, 1].map(|by| format!(r#""increment":{by}"#)), "1", "101"),
+        (DataType::MaxRegister, [100, 1, 2].map(|to| format!(r#""set":{to}"#)), "2", "100"),
+        (DataType::IVar, [1, 1, 2].map(|to| format!(r#""set":{to}"#)), "2", "1"),
+        (DataType::Map, [100, 1, 1].map(field), r#"{"f":{"gcounter":1}}"#, r#"{"f":{"gcounter":102}}"#),
+    ] {
+        for ttl in ["", r#","expires_in":60"#] {
+            let (mut left, mut right) = pair(data_type, &[&format!(r#"{{{first},"expires_in":10}}"#)]);
+            set_clocks([&mut left], 5_000);
+            run(&mut left, data_type, &format!(r#"{{{extension},"expires_in":60}}"#));
+            set_clocks([&mut left, &mut right], 20_000);
+            run(&mut right, data_type, &format!("{{{stale}{ttl}}}"));
+            assert_eq!(right.read(data_type).as_deref(), Some(alone));
+            assert_eq!(Site::agree(&mut left, &mut right, data_type).as_deref(), Some(merged), "{data_type:?}{ttl}");
+            left.set_time(Timestamp(START + 80_000));
+            assert_eq!(left.store.entry_count(), 0, "all of it has the one deadline: {data_type:?}{ttl}");
+        }
+    }
+}
+
+#[test]
+fn a_late_write_stays_in_its_generation() {
+    for (data_type, late, next, expected) in [
+        (DataType::GCounter, r#"{"increment":7"#, r#"{"increment":1"#, "1"),
+        (DataType::MaxRegister, r#"{"set":7"#, r#"{"set":1"#, "1"),
+        (DataType::IVar, r#"{"set":7"#, r#"{"set":1"#, "1"),
+        (DataType::MvRegister, r#"{"set":7"#, r#"{"set":1"#, "[1]"),
+        (DataType::RwSet, r#"{"remove":[1]"#, r#"{"add":[1]"#, "[1]"),
+    ] {
+        for ttl in ["}", r#","expires_in":60}"#] {
+            let (mut left, mut right) = pair(data_type, &[]);
+            run(&mut right, data_type, &format!(r#"{late},"expires_in":10}}"#));
+            set_clocks([&mut left, &mut right], 20_000);
+            run(&mut left, data_type, &format!("{next}{ttl}"));
+            assert_eq!(Site::agree(&mut left, &mut right, data_type).as_deref(), Some(expected), "{data_type:?}{ttl}");
+            left.set_time(Timestamp(START + 30_000));
+            assert_eq!(left.read(data_type).as_deref(), Some(expected), "{data_type:?}{ttl}");
+        }
+    }
+}
+
+#[test]
+fn a_value_created_after_collection_survives_at_a_site_that_has_not_collected() {
+    for (data_type, operation) in [(DataType::GCounter, r#"{"increment":1"#), (DataType::LwwRegister, r#"{"set":1"#)] {
+        let (mut left, mut right) =
+            pair(data_type, &[&format!("{operation}}}"), &format!(r#"{operation},"expires_in":10}}"#)]);
+        left.set_time(Timestamp(START + 30_000));
+        let dots = left.run(data_type, &format!("{operation}}}")).unwrap();
+        right.store.join(&left.store.extract(&dots));
+        right.set_time(Timestamp(START + 30_000));
+        assert_eq!(Site::agree(&mut left, &mut right, data_type).as_deref(), Some("1"), "{data_type:?}");
+    }
+}
+
+#[test]
+fn a_first_ttl_covers_the_totals_of_other_writers_and_concurrent_ones() {
+    let counter = DataType::PnCounter;
+    let (mut left, mut right) = pair(counter, &[r#"{"increment":5}"#]);
+    run(&mut right, counter, r#"{"increment":0,"expires_in":10}"#);
+    run(&mut left, counter, r#"{"increment":1}"#);
+    let key = (Cell::of_key("key", counter), Vec::new());
+    assert!(Uncovered::find(&right.store, &key).is_none());
+    right.take(&left);
+    let uncovered = Uncovered::find(&right.store, &key).expect("the new total has missed the TTL");
+    let mut write = Write::begin(&mut right.store, crate::ids::dot::WriterId(2), usize::MAX);
+    uncovered.cover(&mut write, &key).unwrap();
+    write.commit();
+    set_clocks([&mut left, &mut right], 10_000);
+    assert_eq!(Site::agree(&mut left, &mut right, counter), None);
+    left.set_time(Timestamp(START + 10_000));
+    assert_eq!(left.store.entry_count(), 0);
+}
+
+#[test]
+fn a_deadline_before_a_later_write_is_ignored() {
+    let counter = DataType::GCounter;
+    let (mut left, mut right) = pair(counter, &[r#"{"increment":5,"expires_in":100}"#]);
+    set_clocks([&mut right], 1_000);
+    run(&mut right, counter, r#"{"increment":1,"expires_in":1}"#);
+    set_clocks([&mut left, &mut right], 5_000);
+    run(&mut left, counter, r#"{"increment":1}"#);
+    assert_eq!(Site::agree(&mut left, &mut right, counter).as_deref(), Some("7"));
+}
+
+#[test]
+fn expired_generations_are_bounded() {
+    let mut site = at(Site::new(1), 0);
+    for ms in 0..200 {
+        set_clocks([&mut site], ms);
+        run(&mut site, DataType::GCounter, r#"{"increment":1,"expires_in":0.001}"#);
+        assert_eq!(site.read(DataType::GCounter).as_deref(), Some("1"));
+    }
+    assert_eq!(site.store.entry_count(), 2 * (2 * KEPT_LIFETIMES + 1));
+}
+
+#[test]
+fn a_ttl_of_an_older_format_is_extended_and_expires() {
+    let counter = DataType::GCounter;
+    let (mut left, mut right) = pair(counter, &[]);
+    (left.store.ttl_format, right.store.ttl_format) = (TtlFormat::Plain, TtlFormat::Plain);
+    run(&mut left, counter, r#"{"increment":5}"#);
+    right.take(&left);
+    run(&mut right, counter, r#"{"increment":1,"expires_in":10}"#);
+    left.take(&right);
+    assert!(!left.store.has_ttls_with_generations());
+    left.store.ttl_format = TtlFormat::Generations;
+    run(&mut left, counter, r#"{"increment":1,"expires_in":60}"#);
+    set_clocks([&mut left, &mut right], 10_000);
+    assert_eq!(right.read(counter), None);
+    assert_eq!(Site::agree(&mut left, &mut right, counter).as_deref(), Some("7"));
+    left.set_time(Timestamp(START + 60_000));
+    assert_eq!(left.store.entry_count(), 0);
+}
+
+#[test]
+fn who_slept_through_the_end_does_not_bring_it_back() {
+    let (mut awake, mut asleep) = Site::pair(DataType::OrSet, &[r#"{"add":["a"],"expires_in":10}"#]);
+    awake.set_time(Timestamp(awake.stamp.time().0 + 20_000));
+    assert_eq!(awake.read(DataType::OrSet), None);
+    asleep.take(&awake);
+    awake.take(&asleep);
+    assert_eq!((awake.read(DataType::OrSet), asleep.read(DataType::OrSet)), (None, None));
+}
+
+#[test]
+fn a_renewal_beside_the_end_survives() {
+    let (mut early, mut late) = Site::pair(DataType::OrSet, &[r#"{"add":["a"],"expires_in":10}"#]);
+    run(&mut late, DataType::OrSet, r#"{"add":["a"],"expires_in":60}"#);
+    early.set_time(Timestamp(early.stamp.time().0 + 20_000));
+    assert_eq!(early.read(DataType::OrSet), None);
+    assert_eq!(Site::agree(&mut early, &mut late, DataType::OrSet).as_deref(), Some(r#"["a"]"#));
+    early.set_time(Timestamp(early.stamp.time().0 + 70_000));
+    assert_eq!(early.read(DataType::OrSet), None, "and ends when it says");
+}
+
+#[test]
+fn fields_of_a_map_end_one_by_one() {
+    let mut site = at(Site::new(1), 0);
+    let update = r#"{"update":{"a":{"type":"lwwregister","set":1},
+        "b":{"type":"gcounter","increment":1,"expires_in":5},
+        "c":{"type":"map","update":{"d":{"type":"orset","add":["x"]}}}},"expires_in":1}"#;
+    run(&mut site, DataType::Map, update);
+    run(&mut site, DataType::Map, r#"{"update":{"e":{"type":"gset","add":[1]}}}"#);
+    site.set_time(Timestamp(START + 2_000));
+    let left = r#"{"b":{"gcounter":1},"e":{"gset":[1]}}"#;
+    assert_eq!(site.read(DataType::Map).as_deref(), Some(left));
+    run(&mut site, DataType::Map, r#"{"remove":["b"]}"#);
+    assert_eq!(site.store.entry_count(), 1);
+}
+
+proptest! {
+    /// Whoever hears of what, and in which order: once all have met after the last end, all is gone everywhere.
+    #[test]
+    fn nothing_that_ended_stays(steps in prop::collection::vec((0..3_usize, 0..4_u8, 1..30_u64), 1..30)) {
+        let mut sites = [Site::new(1), Site::new(2), Site::new(3)].map(|site| at(site, 0));
+        for (at, (which, what, seconds)) in steps.into_iter().enumerate() {
+            let now = Timestamp(START + 1_000 * at as u64);
+            sites.iter_mut().for_each(|site| site.set_time(now));
+            match what {
+                0 => run(&mut sites[which], DataType::OrSet, &format!(r#"{{"add":["x"],"expires_in":{seconds}}}"#)),
+                1 => run(&mut sites[which], DataType::GCounter, &format!(r#"{{"increment":1,"expires_in":{seconds}}}"#)),
+                2 if sites[which].read(DataType::GCounter).is_some() => {
+                    run(&mut sites[which], DataType::GCounter, r#"{"increment":1}"#);
+                }
+                _ => {
+                    let [first, second, third] = &mut sites;
+                    let (one, other) = match which { 0 => (first, second), 1 => (second, third), _ => (third, first) };
+                    one.take(other);
+                    other.take(one);
+                }
+            }
+        }
+        sites.iter_mut().for_each(|site| site.set_time(Timestamp(START + 100_000)));
+        let [mut first, second, third] = sites;
+        first.take(&second);
+        first.take(&third);
+        first.set_time(Timestamp(START + 100_000));
+        prop_assert_eq!(first.store.entry_count(), 0);
+    }
+}

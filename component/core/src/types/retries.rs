@@ -1,0 +1,237 @@
+//! Merges the attempts of a write that several replicas have applied under one idempotency key.
+//!
+//! The attempts are treated as copies of one write, so what is removed from one is removed from
+//! all. Values need nothing else, because equal entries read as one. Of the copies of an increment
+//! all but one are cancelled by a *repeat* (`store/repeats.rs`). Every decision here is a function
+//! of the replicated state, so replicas that decide concurrently agree.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::counter;
+use super::once::{self, REMEMBERED_MS};
+use crate::ids::clock::Stamp;
+use crate::ids::dot::{Dot, WriterId};
+use crate::ids::intervals::DotSet;
+use crate::refusal::Refusal;
+use crate::store::{EntryRef, Store, Write};
+use crate::values::cell::{Cell, DataType};
+use crate::values::payload::baseline::Baseline;
+use crate::values::payload::expiry::{Expiry, of_target, target_of};
+use crate::values::payload::request::{Effect, Recorded};
+
+/// Attempts that are further apart are separate writes: the key may have expired, by a clock that
+/// is ahead, and be in use again.
+const CONCURRENT_MS: u64 = REMEMBERED_MS - 3_600_000;
+
+/// One replica's execution of a request.
+pub struct Attempt {
+    /// The dot of its idempotency record, which is the last that it made.
+    pub record: Dot,
+    /// What it wrote.
+    pub effect: Effect,
+    stamp: Stamp,
+}
+
+/// The attempts of one request, at least two, earliest first.
+pub struct Retried(pub Vec<Attempt>);
+
+/// A copy of an increment that must stop counting.
+pub struct Cancellation {
+    counter: Cell,
+    repeat: Baseline,
+    /// Whether another copy was deleted, so that none counts.
+    is_deleted: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fate {
+    Counting,
+    Cancelled,
+    /// Its writer's total is part of a sum, where it can no longer be cancelled.
+    Folded,
+    Deleted,
+}
+
+impl Attempt {
+    fn first_seq(&self) -> u64 {
+        self.record.seq.0.saturating_sub(self.effect.0)
+    }
+
+    /// Its live entries, without the record.
+    fn entries<'s>(&self, store: &'s Store) -> impl Iterator<Item = EntryRef> + use<'s> {
+        let record = self.record;
+        store.entries_within(record.writer, self.first_seq(), record.seq.0).filter(move |it| store.dot(*it) != record)
+    }
+
+    /// Whether it arrived after its writer was folded, so that no sum includes it.
+    fn is_late(&self, store: &Store) -> bool {
+        store.ledger().tails.of(self.record.writer).is_some_and(|last| last < self.record.seq.0)
+    }
+
+    fn increments(&self) -> impl Iterator<Item = (Cell, Baseline)> + '_ {
+        self.effect.1.iter().filter_map(|added| {
+            let counter = added.counter()?;
+            let increment = Baseline { leaf: counter.leaf, up_to: added.dot(self.record), total: added.amount() };
+            Some((counter, increment))
+        })
+    }
+}
+
+fn fate(store: &Store, counter: &Cell, increment: Dot) -> Fate {
+    if increment.seq.0 > store.deleted_up_to(counter, increment.writer) {
+        if store.has_repeat(counter, increment) { Fate::Cancelled } else { Fate::Counting }
+    } else if store.sums_in_force(counter).iter().any(|sum| sum.covers(increment.writer)) {
+        Fate::Folded
+    } else {
+        Fate::Deleted
+    }
+}
+
+/// The item that an entry belongs to, and whether the entry is a statement of its deadline.
+fn item_of(store: &Store, entry: EntryRef) -> ((Cell, &[u8]), bool) {
+    let (cell, payload) = (store.cell_of(entry), store.payload(entry));
+    match (cell.leaf == DataType::Expiry).then(|| of_target(target_of(payload))).flatten() {
+        Some((leaf, element)) => ((Cell { leaf, ..cell.clone() }, element), true),
+        None => ((cell.clone(), cell.leaf.element(payload)), false),
+    }
+}
+
+/// Whether a write to this type makes no entry if the value is already there.
+fn may_skip(leaf: DataType) -> bool {
+    use DataType::{Catalog, GSet, IVar, MaxRegister, MinRegister, TwoPSet};
+    matches!(leaf, GSet | TwoPSet | MaxRegister | MinRegister | IVar | Catalog)
+}
+
+impl Retried {
+    /// The requests with this key that were applied more than once.
+    pub fn all(store: &Store, key: &str) -> Vec<Self> {
+        let mut requests: Vec<(String, Vec<Attempt>)> = Vec::new();
+        for ((stamp, record), Recorded(_, digest, effect)) in once::recorded(store, key) {
+            let Some(effect) = effect else { continue };
+            let attempt = Attempt { record, effect, stamp };
+            let is_same = |(other, attempts): &&mut (String, Vec<Attempt>)| {
+                *other == digest && stamp.time().since_ms(attempts[0].stamp.time()) < CONCURRENT_MS
+            };
+            match requests.iter_mut().find(is_same) {
+                Some((_, attempts)) => attempts.push(attempt),
+                None => requests.push((digest, vec![attempt])),
+            }
+        }
+        requests.into_iter().filter(|(_, attempts)| attempts.len() > 1).map(|(_, attempts)| Self(attempts)).collect()
+    }
+
+    /// The entries whose counterpart in another attempt has been removed or overwritten.
+    pub fn stale_entries(&self, store: &Store) -> DotSet {
+        let live: Vec<BTreeSet<_>> =
+            self.0.iter().map(|it| it.entries(store).map(|entry| item_of(store, entry)).collect()).collect();
+        let mut stale = DotSet::default();
+        for (index, attempt) in self.0.iter().enumerate() {
+            for entry in attempt.entries(store) {
+                let (item, is_statement) = item_of(store, entry);
+                let leaf = item.0.leaf;
+                let is_stale = if leaf.is_counter() {
+                    let sets_ttl = is_statement && Stamp::of_payload(store.payload(entry)) == attempt.stamp;
+                    sets_ttl && self.0[..index].iter().any(|earlier| is_overruled(store, earlier, entry, &item.0))
+                } else {
+                    // An earlier attempt that found the value in place says nothing about this one.
+                    let has_written =
+                        |other: usize| other > index || !may_skip(leaf) || self.0[other].effect.0 >= attempt.effect.0;
+                    let value = (item.clone(), false);
+                    (item.0.has_value() || leaf == DataType::Catalog)
+                        && (0..live.len())
+                            .any(|other| other != index && !live[other].contains(&value) && has_written(other))
+                };
+                if is_stale {
+                    stale.insert(store.dot(entry));
+                }
+            }
+        }
+        stale
+    }
+
+    /// The attempts, starting with the one whose increments should count.
+    fn by_precedence(&self, store: &Store) -> Vec<&Attempt> {
+        let mut attempts: Vec<&Attempt> = self.0.iter().collect();
+        if self.has_generations() {
+            // The oldest writer is folded first, and a folded increment cannot be cancelled.
+            attempts.sort_by_key(|it| (it.is_late(store), it.record.writer.rank()));
+        } else {
+            // Older members decide too, and keep the earliest attempt that was made online.
+            let is_folded =
+                |it: &Attempt| it.increments().any(|(cell, added)| fate(store, &cell, added.up_to) == Fate::Folded);
+            attempts.sort_by_key(|it| (it.is_late(store), !is_folded(it), it.record.writer.is_offline()));
+        }
+        attempts
+    }
+
+    fn has_generations(&self) -> bool {
+        self.0.iter().all(|attempt| attempt.record.writer.has_generations())
+    }
+
+    /// The copies of increments that count but should not.
+    pub fn cancellations(&self, store: &Store) -> Vec<Cancellation> {
+        let mut by_counter: BTreeMap<Cell, Vec<(Cell, Baseline, Fate)>> = BTreeMap::new();
+        for attempt in self.by_precedence(store) {
+            for (counter, increment) in attempt.increments() {
+                let fate = fate(store, &counter, increment.up_to);
+                if fate != Fate::Folded || !attempt.is_late(store) {
+                    by_counter.entry(counter.base()).or_default().push((counter, increment, fate));
+                }
+            }
+        }
+        let mut all = Vec::new();
+        for copies in by_counter.into_values() {
+            let is_deleted = copies.iter().any(|(.., fate)| *fate == Fate::Deleted);
+            let surplus =
+                copies.into_iter().filter(|(.., fate)| *fate != Fate::Cancelled).skip(usize::from(!is_deleted));
+            let counting = surplus.filter(|(.., fate)| *fate == Fate::Counting);
+            all.extend(counting.map(|(counter, repeat, _)| Cancellation { counter, repeat, is_deleted }));
+        }
+        all
+    }
+
+    /// The records to drop after the cancellations, because the same decision could not be made
+    /// again later: folding forgets which attempts were late, and older members expect it.
+    pub fn settled_records(&self, store: &Store) -> Vec<Dot> {
+        let others = self.by_precedence(store).into_iter().skip(1);
+        others.filter(|it| !self.has_generations() || it.is_late(store)).map(|it| it.record).collect()
+    }
+}
+
+/// Whether a counter's TTL was set again after an earlier attempt, so that the `statement` of a
+/// later attempt must not override it.
+fn is_overruled(store: &Store, earlier: &Attempt, statement: EntryRef, counter: &Cell) -> bool {
+    let item = store.item(counter, &[]);
+    let mut statements = item.lifetimes().iter().flat_map(|lifetime| lifetime.statements());
+    let stamp = |entry| Expiry::of_payload(store.payload(entry)).stamp;
+    statements.any(|other| earlier.stamp < stamp(other) && stamp(other) < stamp(statement))
+}
+
+impl Cancellation {
+    /// The writer whose increment it cancels.
+    pub fn writer(&self) -> WriterId {
+        self.repeat.up_to.writer
+    }
+
+    /// Writes the repeat. Several replicas may do so concurrently.
+    pub fn write(&self, write: &mut Write<'_>) -> Result<(), Refusal> {
+        let Self { counter, repeat, is_deleted } = self;
+        write.put(&counter.repeats(), &repeat.payload())?;
+        let (store, writer) = (write.store(), repeat.up_to.writer);
+        let is_whole_total = |(entry, total)| store.dot(entry) == repeat.up_to && total == repeat.total;
+        if *is_deleted
+            && counter::total_of(store, counter, writer).is_some_and(is_whole_total)
+            && store.sums(counter).next().is_none()
+        {
+            // Otherwise the deleted key would come back with the value 0.
+            write.drop_total(counter, writer);
+            if write.store().find_value(&counter.base()).is_none() {
+                super::expiry::remove(write, counter, &[]);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

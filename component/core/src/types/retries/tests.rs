@@ -1,0 +1,95 @@
+use super::*;
+use crate::time::Timestamp;
+use crate::types::site::Site;
+
+/// Two sites whose clocks differ, with writers of this version or of an earlier one.
+fn sites(has_generations: bool) -> [Site; 2] {
+    [1, 2].map(|number| {
+        let now = Timestamp(1_800_000_000_000 + number * 1_000);
+        let id = WriterId::fresh(now, &mut || number << 32);
+        let mut site = Site::new(if has_generations { id.with_generations() } else { id }.0);
+        site.set_clock(now);
+        site
+    })
+}
+
+/// Every combination of writer version and of the site at which the client goes on.
+fn cases() -> impl Iterator<Item = [Site; 2]> {
+    [(false, false), (false, true), (true, false), (true, true)].into_iter().map(|(has_generations, is_swapped)| {
+        let [one, other] = sites(has_generations);
+        if is_swapped { [other, one] } else { [one, other] }
+    })
+}
+
+/// Joins both ways, lets both sites merge the attempts concurrently, and returns their value.
+fn settle(left: &mut Site, right: &mut Site, data_type: DataType) -> Option<String> {
+    Site::agree(left, right, data_type);
+    left.merge_attempts();
+    right.merge_attempts();
+    Site::agree(left, right, data_type)
+}
+
+#[test]
+fn what_is_removed_from_one_attempt_is_gone_from_both() {
+    const DELETE: &str = r#"{"delete":true}"#;
+    for (data_type, write, then, expected) in [
+        (DataType::GCounter, r#"{"increment":5}"#, DELETE, None),
+        (DataType::GCounter, r#"{"increment":5,"expires_in":60}"#, DELETE, None),
+        (DataType::PnCounter, r#"{"decrement":5}"#, r#"{"increment":1}"#, Some("-4")),
+        (DataType::LwwRegister, r#"{"set":1}"#, DELETE, None),
+        (DataType::LwwRegister, r#"{"set":1}"#, r#"{"set":2}"#, Some("2")),
+        (DataType::MvRegister, r#"{"set":1,"expires_in":60}"#, r#"{"set":2}"#, Some("[2]")),
+        (DataType::OrSet, r#"{"add":[1,2]}"#, r#"{"remove":[1]}"#, Some("[2]")),
+        (DataType::RwSet, r#"{"remove":[1]}"#, r#"{"add":[1]}"#, Some("[1]")),
+        (DataType::GSet, r#"{"add":[1]}"#, DELETE, None),
+        (DataType::IVar, r#"{"set":1}"#, DELETE, None),
+        (DataType::MaxRegister, r#"{"set":1}"#, DELETE, None),
+        (DataType::EwFlag, r#"{"enable":true}"#, r#"{"disable":true}"#, Some("false")),
+        (DataType::Map, r#"{"update":{"f":{"type":"gcounter","increment":1}}}"#, r#"{"remove":["f"]}"#, None),
+    ] {
+        for [mut active, mut cut_off] in cases() {
+            cut_off.run_once(data_type, write);
+            active.run_once(data_type, write);
+            active.run(data_type, then).unwrap();
+            assert_eq!(settle(&mut active, &mut cut_off, data_type).as_deref(), expected, "{write} then {then}");
+        }
+    }
+}
+
+#[test]
+fn a_removal_that_arrives_after_the_attempts_were_merged_removes_both() {
+    for (data_type, write) in [(DataType::GCounter, r#"{"increment":5}"#), (DataType::OrSet, r#"{"add":[1]}"#)] {
+        for [mut active, mut other] in cases().skip(2) {
+            other.run_once(data_type, write);
+            active.run_once(data_type, write);
+            other.take(&active);
+            other.merge_attempts();
+            assert_eq!(other.read(data_type), active.read(data_type), "two attempts read as one");
+            active.run(data_type, r#"{"delete":true}"#).unwrap();
+            let value = settle(&mut active, &mut other, data_type);
+            assert!(value.is_none() || value.as_deref() == Some("0"), "{write} has left {value:?}");
+        }
+    }
+}
+
+#[test]
+fn an_earlier_attempt_that_wrote_nothing_does_not_remove_a_later_one() {
+    let [mut first, mut second] = sites(true);
+    first.run(DataType::GSet, r#"{"add":[1]}"#).unwrap();
+    second.take(&first);
+    second.run(DataType::GSet, r#"{"delete":true}"#).unwrap();
+    first.run_once(DataType::GSet, r#"{"add":[1]}"#);
+    second.run_once(DataType::GSet, r#"{"add":[1]}"#);
+    assert_eq!(settle(&mut first, &mut second, DataType::GSet).as_deref(), Some("[1]"));
+}
+
+#[test]
+fn a_late_retry_does_not_shorten_an_extended_ttl() {
+    let (counter, [mut first, mut second]) = (DataType::GCounter, sites(true));
+    first.run_once(counter, r#"{"increment":5,"expires_in":10}"#);
+    first.run(counter, r#"{"increment":1,"expires_in":600}"#).unwrap();
+    second.run_once(counter, r#"{"increment":5,"expires_in":10}"#);
+    settle(&mut first, &mut second, counter);
+    first.set_time(first.stamp.time().plus_ms(60_000));
+    assert_eq!(first.read(counter).as_deref(), Some("6"));
+}
