@@ -20,6 +20,7 @@ mod near;
 mod outage;
 mod outgoing;
 mod programs;
+mod rejections;
 mod repairing;
 mod requests;
 mod sealing;
@@ -62,6 +63,7 @@ use inbox_check::InboxCheck;
 use journal::Journal;
 use leasing::Claims;
 use outage::Outage;
+use rejections::Rejections;
 pub use sealing::KeyState;
 use sealing::Sealing;
 use watching::Watches;
@@ -130,6 +132,7 @@ pub struct Replica {
     triggers: Triggers,
     firing: Firing,
     claims: Claims,
+    rejections: Rejections,
     barrier: Barrier,
     inbox_check: InboxCheck,
     counts: Counts,
@@ -203,6 +206,7 @@ impl Replica {
             triggers: Triggers::default(),
             firing: Firing::default(),
             claims: Claims::default(),
+            rejections: Rejections::default(),
             barrier: Barrier::default(),
             inbox_check: InboxCheck::new(config.bootstrap_ms == 0),
             counts: Counts::default(),
@@ -457,6 +461,7 @@ impl Replica {
             && self.corrections.due.is_none()
             && !self.collector.is_waiting()
             && self.claims.is_empty()
+            && self.rejections.is_empty()
             && self.firing.is_idle()
             && (self.folding.probe.is_none() || !self.can_decide())
     }

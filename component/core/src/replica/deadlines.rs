@@ -46,7 +46,7 @@ pub(super) enum Deadline {
     Views,
     /// Ask for the attempt of a trigger, or give up one that was handed to this replica.
     Trigger,
-    /// End a claim for rights whose time is over, or ask another peer for its root.
+    /// Time out a claim for rights or a held rejection, or ask another peer for its root.
     Claim,
     /// Send a probe again that has not come back.
     Probe,
@@ -128,6 +128,9 @@ impl Replica {
         }
         if !self.claims.is_empty() {
             self.end_claims(false, turn);
+        }
+        self.rejections.expire(turn.now);
+        if self.needs_inbox_check() {
             self.check_inbox(turn);
         }
         if self.store.has_ttls() || self.collector.is_waiting() {
@@ -138,8 +141,12 @@ impl Replica {
         }
     }
 
+    fn needs_inbox_check(&self) -> bool {
+        !self.claims.is_empty() || !self.rejections.is_empty() || self.collector.is_waiting()
+    }
+
     fn needs_barrier(&self) -> bool {
-        !self.claims.is_empty() || !self.firing.is_idle() || self.collector.is_waiting()
+        self.needs_inbox_check() || !self.firing.is_idle()
     }
 
     /// `None`: nothing is due at any time.
@@ -180,8 +187,8 @@ impl Replica {
                 let at_once = self.next_to_fire().map(|_| now);
                 [at_once, self.triggers.next_ask(), self.firing.due()].into_iter().flatten().min()
             }
-            Deadline::Claim if self.is_awake && (!self.claims.is_empty() || self.collector.is_waiting()) => {
-                self.claims.due().into_iter().chain(self.inbox_check.due()).min()
+            Deadline::Claim if self.is_awake && self.needs_inbox_check() => {
+                [self.claims.due(), self.rejections.due(), self.inbox_check.due()].into_iter().flatten().min()
             }
             Deadline::Probe if self.is_awake && self.needs_barrier() => self.barrier.due(),
             Deadline::Trigger | Deadline::Claim | Deadline::Probe => None,

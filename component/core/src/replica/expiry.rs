@@ -101,7 +101,6 @@ impl Replica {
             return self.check_inbox(turn);
         }
         let Some((mark, began)) = self.collector.waiting else { return };
-        self.check_inbox(turn);
         let has_drained = self.barrier.has_passed(mark) && self.can_decide();
         let is_sure = has_drained && (self.inbox_check.is_whole() || self.is_short_of_memory());
         if !is_sure && !is_due {

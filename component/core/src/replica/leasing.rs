@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::Replica;
 use super::barrier::Mark;
+use super::rejections::HELD;
 use crate::effect::{FrameId, Receipt, Route, Verdict};
 use crate::ids::dot::Dot;
 use crate::ids::intervals::DotSet;
@@ -91,7 +92,7 @@ impl Replica {
         if self.can_judge_rights() {
             rights::check(&self.store, &needs, turn.now)?;
         }
-        let number = match *number {
+        let number = match number.filter(|number| *number != HELD) {
             Some(number) => number,
             None => *number.insert(self.begin_claim(&needs, turn)?),
         };

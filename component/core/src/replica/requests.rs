@@ -190,7 +190,7 @@ impl Replica {
         let can_abridge_later = || !self.repair.is_complete() && self.is_folding_understood(turn.now);
         context.check_room(writer).map_err(|full| if can_abridge_later() { Refusal::NotYet } else { full })?;
         let first = operations.first().map(|(name, data_type, _)| (name.clone(), *data_type));
-        let count = operations.len();
+        let (count, key) = (operations.len(), once.as_ref().map(|once| once.key.clone()));
         let is_batch = matches!(kind, WriteAnswer::Batch { .. });
         let (mut after, changed) = match earlier {
             Some((_, false)) => return Err(Refusal::KeyReused),
@@ -201,18 +201,15 @@ impl Replica {
                 (None, vec![false; count])
             }
             None => {
-                let may_lack_attempt = once.is_some() && self.may_lack_writes();
                 let applied = self.check_and_apply(operations, (observed, once, claim), is_batch, turn);
-                let Applied { after, changed } = applied.map_err(|refusal| {
-                    if may_lack_attempt && refusal.may_follow_from_earlier_attempt() {
-                        Refusal::NotYet
-                    } else {
-                        refusal
-                    }
+                let Applied { after, changed } = applied.map_err(|error| match key.clone() {
+                    Some(key) => self.reject(key, error, claim, turn),
+                    None => error,
                 })?;
                 (after, changed)
             }
         };
+        key.iter().for_each(|key| self.rejections.remove(key));
         if !dependencies.is_empty() {
             self.add_dependencies(writer, &dependencies, turn);
             after = after.or(self.outbox.last_with_writes());
@@ -235,11 +232,6 @@ impl Replica {
         }
         answer.headers.push(("dayfly-context".into(), context.to_text()));
         Ok((answer, after))
-    }
-
-    /// Whether this replica knows that it may be missing confirmed writes.
-    fn may_lack_writes(&self) -> bool {
-        !self.repair.is_complete() || self.repair.is_partial() || self.outage.is_on()
     }
 
     /// Applies a write of a client that is not a retry, as far as this replica knows.
