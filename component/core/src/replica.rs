@@ -387,6 +387,7 @@ impl Replica {
             answer.headers.push(("dayfly-complete".into(), "false".into()));
         }
         self.work(turn);
+        self.make_corrections(turn.now, turn);
         let effects = self.effects(turn);
         Response { status: answer.status, headers: answer.headers, body: answer.body, after, effects }
     }

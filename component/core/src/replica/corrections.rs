@@ -45,9 +45,7 @@ impl Replica {
     pub(super) fn plan_corrections(&mut self, turn: &mut Turn<'_>) {
         // During a repair an entry that seems removed may just not have arrived.
         if self.repair.is_complete() && !self.repair.is_partial() {
-            for key in self.store.take_retried_keys() {
-                self.merge_attempts(key, turn.now);
-            }
+            self.merge_attempts(turn.now);
         }
         for key in self.store.take_changed_items() {
             if let Some(uncovered) = Uncovered::find(&self.store, &key) {
@@ -66,25 +64,22 @@ impl Replica {
         }
     }
 
-    /// Removes stale entries at once, so that no read shows them. Like the removal of expired
-    /// entries this needs no frame. Cancelling an increment is a write, which is only planned.
-    fn merge_attempts(&mut self, key: String, now: Timestamp) {
-        for retried in Retried::all(&self.store, &key) {
-            if self.store.remove(retried.stale_entries(&self.store)).changed() {
-                self.recent_roots.note(self.store.root());
-            }
-            for attempt in &retried.0 {
-                self.store.watch_attempt(&key, attempt.record, &attempt.effect);
-            }
-            let cancellations = retried.cancellations(&self.store);
-            let records = retried.settled_records(&self.store);
+    /// Removes stale entries at once, so that no read shows them. Cancelling an increment is a
+    /// write, which is only planned.
+    fn merge_attempts(&mut self, now: Timestamp) {
+        let before = self.store.root();
+        for (key, retried) in Retried::take_due(&mut self.store) {
+            let (cancellations, records) = (retried.cancellations(&self.store), retried.settled_records(&self.store));
             let mut writers = cancellations.iter().map(|it| it.writer()).chain(records.iter().map(|it| it.writer));
-            if writers.any(|writer| self.writer == Some(writer)) {
+            if writers.any(|writer| self.writer == Some(writer)) || cancellations.iter().any(|it| it.is_urgent()) {
                 self.corrections.due = Some(now);
             }
             if !cancellations.is_empty() || !records.is_empty() {
-                self.corrections.keys.insert(key.clone());
+                self.corrections.keys.insert(key);
             }
+        }
+        if self.store.root() != before {
+            self.recent_roots.note(self.store.root());
         }
     }
 

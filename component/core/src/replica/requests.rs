@@ -284,7 +284,7 @@ impl Replica {
                 }
                 changed.push(write.changes() > changes);
             }
-            if is_partial && once.is_some() && write.has_dropped_foreign_value() {
+            if is_partial && once.is_some() && write.dropped_values().any(|(dot, ..)| dot.writer != write.writer()) {
                 // That value may be newer than a first attempt whose record has not arrived yet.
                 return Err(Refusal::NotYet);
             }

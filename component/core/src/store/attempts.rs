@@ -2,13 +2,15 @@
 //! something that one of its attempts wrote is removed. `types/retries.rs` decides what follows.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use super::state::{CellRef, Store};
+use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::structures::blocks::Position;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
-use crate::values::payload::request::{self, Effect, Recorded};
+use crate::values::payload::request::{self, Effect, Overwritten, Recorded};
 
 /// Local indexes over the idempotency keys that have several records. They are empty otherwise.
 #[derive(Debug, Default)]
@@ -19,6 +21,8 @@ pub(super) struct RetryIndex {
     attempts: BTreeMap<Dot, (u64, String)>,
     /// The keys of the increments in a writer's total, by sequence number.
     increments: BTreeMap<(Cell, WriterId), BTreeMap<u64, String>>,
+    /// The entries that retries have overwritten, with the stamp of the request's first attempt.
+    overwritten: BTreeMap<Overwritten, Stamp>,
     /// The totals in `increments` of which a part may have been deleted.
     suspect: BTreeSet<(Cell, WriterId)>,
 }
@@ -42,6 +46,17 @@ impl Store {
                 self.retries.increments.entry((counter, record.writer)).or_default().insert(seq, key.to_owned());
             }
         }
+    }
+
+    /// Notes what an attempt other than the first has overwritten.
+    pub fn note_retry(&mut self, effect: &Effect, first_attempt: Stamp) {
+        self.retries.overwritten.extend(effect.overwritten().map(|entry| (entry, first_attempt)));
+    }
+
+    /// Whether one of these entries was overwritten by the retry of a request that began earlier
+    /// than `stamp`.
+    pub fn was_overwritten_by_older(&self, entries: RangeInclusive<Overwritten>, stamp: Stamp) -> bool {
+        self.retries.overwritten.range(entries).any(|(_, first_attempt)| *first_attempt < stamp)
     }
 
     /// Notes an entry that has been linked, or unlinked if `is_removed`.
@@ -93,12 +108,14 @@ impl RetryIndex {
     }
 
     fn forget(&mut self, record: Dot, payload: &[u8]) {
-        let Some(Recorded(_, _, Some(Effect(_, added)))) =
-            self.attempts.remove(&record).and_then(|_| Recorded::parse(payload))
+        let Some(Recorded(_, _, Some(effect))) = self.attempts.remove(&record).and_then(|_| Recorded::parse(payload))
         else {
             return;
         };
-        for (counter, seq) in added.iter().filter_map(|added| Some((added.counter()?, added.dot(record).seq.0))) {
+        for entry in effect.overwritten() {
+            self.overwritten.remove(&entry);
+        }
+        for (counter, seq) in effect.1.iter().filter_map(|added| Some((added.counter()?, added.dot(record).seq.0))) {
             let total = (counter, record.writer);
             if self.increments.get_mut(&total).is_some_and(|keys| keys.remove(&seq).is_some() && keys.is_empty()) {
                 self.increments.remove(&total);

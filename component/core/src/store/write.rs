@@ -6,7 +6,7 @@ use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::ids::observed::Observed;
 use crate::store::state::{EntryRef, Store};
-use crate::values::cell::Cell;
+use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
 use crate::values::payload::{Payload, total};
 use crate::wire::chunk::{CHUNK_BYTES, INTERVAL_BYTES, PART_BYTES, entry_wire_bytes};
@@ -257,11 +257,15 @@ impl<'s> Write<'s> {
         self.done.len()
     }
 
-    /// Whether it has dropped a value of another writer. Totals of counters do not count.
-    pub fn has_dropped_foreign_value(&self) -> bool {
-        let is_foreign =
-            |dot: &Dot, cell: &Cell| dot.writer != self.writer && cell.has_value() && !cell.leaf.is_counter();
-        self.done.iter().any(|done| matches!(done, Done::Dropped { dot, cell, .. } if is_foreign(dot, cell)))
+    /// The values that it has dropped and not made itself, each with its cell and element. Totals
+    /// of counters do not count.
+    pub fn dropped_values(&self) -> impl Iterator<Item = (Dot, &Cell, &[u8])> {
+        self.done.iter().filter_map(|done| match done {
+            Done::Dropped { dot, cell, payload } if !self.has_made(*dot) && !cell.leaf.is_counter() => {
+                (cell.has_value() || cell.leaf == DataType::Catalog).then(|| (*dot, cell, cell.leaf.element(payload)))
+            }
+            Done::Dropped { .. } | Done::Put(_) => None,
+        })
     }
 
     /// How many dots it has made.

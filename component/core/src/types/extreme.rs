@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use crate::refusal::Refusal;
-use crate::store::{CellRef, EntryRef, Store, Write};
+use crate::store::{CellRef, EntryRef, Store, TtlFormat, Write};
 use crate::values::cell::{Cell, DataType};
 use crate::values::number;
 use crate::values::payload::as_text;
@@ -19,8 +19,11 @@ pub fn set(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool) -> Res
     if renews {
         for entry in &unbeaten {
             let payload = write.store().payload(*entry).to_vec();
-            write.drop_entry(*entry);
-            write.put(cell, &payload)?;
+            // A copy of another value would survive its removal, and a cover extends it without one.
+            if payload == value.as_bytes() || write.store().ttl_format != TtlFormat::Generations {
+                write.drop_entry(*entry);
+                write.put(cell, &payload)?;
+            }
         }
     }
     if !unbeaten.is_empty() {

@@ -11,9 +11,11 @@ use crate::refusal::Refusal;
 use crate::store::{Store, Write};
 use crate::values::cell::DataType;
 use crate::values::payload::expiry::Expiry;
-use crate::values::payload::request::{self, Added, Effect, Recorded};
+use crate::values::payload::request::{self, Added, Effect, Overwritten, Recorded};
 
 pub(super) const REMEMBERED_MS: u64 = 24 * 3_600_000;
+/// The most overwritten entries that a record names, at about 12 bytes each.
+const OVERWRITTEN_MAX: usize = 256;
 
 /// A request's idempotency key, and what distinguishes it from other requests with the same key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,7 +61,15 @@ impl Once {
             let (entry, total) = counter::total_of(store, cell, write.writer())?;
             Some(Added::new(cell, own - store.dot(entry).seq.0, total - former.map_or(0, |(_, amount)| amount)))
         });
-        let record = Recorded(self.key.clone(), self.digest_text(), Some(Effect(write.made(), added.collect())));
+        let has_value =
+            |cell, element| store.find(cell).is_some_and(|it| store.entries_of_element(it, element).next().is_some());
+        let overwritten = write.dropped_values().filter(|(_, cell, element)| has_value(cell, element));
+        let overwritten: Vec<_> = overwritten
+            .map(|(dot, cell, element)| Overwritten::new(cell, element, dot))
+            .take(OVERWRITTEN_MAX)
+            .collect();
+        let effect = Effect(write.made(), added.collect()).with_overwritten(&overwritten);
+        let record = Recorded(self.key.clone(), self.digest_text(), Some(effect));
         let element = serde_json::to_vec(&record).expect("texts and numbers can be JSON");
         if element.len() > PAYLOAD_MAX_BYTES {
             return Err(Refusal::BatchTooLarge);

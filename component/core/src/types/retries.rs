@@ -10,30 +10,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::counter;
 use super::once::{self, REMEMBERED_MS};
 use crate::ids::clock::Stamp;
-use crate::ids::dot::{Dot, WriterId};
+use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::DotSet;
 use crate::refusal::Refusal;
 use crate::store::{EntryRef, Store, Write};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
 use crate::values::payload::expiry::{Expiry, of_target, target_of};
-use crate::values::payload::request::{Effect, Recorded};
+use crate::values::payload::request::{Effect, Overwritten, Recorded};
 
 /// Attempts that are further apart are separate writes: the key may have expired, by a clock that
 /// is ahead, and be in use again.
 const CONCURRENT_MS: u64 = REMEMBERED_MS - 3_600_000;
 
 /// One replica's execution of a request.
-pub struct Attempt {
+struct Attempt {
     /// The dot of its idempotency record, which is the last that it made.
-    pub record: Dot,
+    record: Dot,
     /// What it wrote.
-    pub effect: Effect,
+    effect: Effect,
     stamp: Stamp,
 }
 
 /// The attempts of one request, at least two, earliest first.
-pub struct Retried(pub Vec<Attempt>);
+pub struct Retried(Vec<Attempt>);
 
 /// A copy of an increment that must stop counting.
 pub struct Cancellation {
@@ -103,6 +103,19 @@ fn may_skip(leaf: DataType) -> bool {
 }
 
 impl Retried {
+    /// The requests that need attention, with their keys. Their stale entries are removed: like the
+    /// collection of expired entries, that makes no dot and needs no frame.
+    pub fn take_due(store: &mut Store) -> Vec<(String, Self)> {
+        let keys = store.take_retried_keys().into_iter();
+        let due: Vec<_> =
+            keys.flat_map(|key| Self::all(store, &key).into_iter().map(move |it| (key.clone(), it))).collect();
+        due.iter().for_each(|(key, retried)| retried.watch(store, key));
+        for (_, retried) in &due {
+            store.remove(retried.stale_entries(store));
+        }
+        due
+    }
+
     /// The requests with this key that were applied more than once.
     pub fn all(store: &Store, key: &str) -> Vec<Self> {
         let mut requests: Vec<(String, Vec<Attempt>)> = Vec::new();
@@ -120,8 +133,21 @@ impl Retried {
         requests.into_iter().filter(|(_, attempts)| attempts.len() > 1).map(|(_, attempts)| Self(attempts)).collect()
     }
 
+    /// Has the store watch the attempts.
+    fn watch(&self, store: &mut Store, key: &str) {
+        self.0.iter().for_each(|attempt| store.watch_attempt(key, attempt.record, &attempt.effect));
+        self.0[1..].iter().for_each(|retry| store.note_retry(&retry.effect, self.0[0].stamp));
+    }
+
+    /// Whether an attempt's entry was replaced only because an older request was retried after it.
+    /// Two writes can be retried in the opposite order, and must not then remove each other.
+    fn was_reordered(&self, store: &Store, attempt: &Attempt, (cell, element): &(Cell, &[u8])) -> bool {
+        let entry = |seq| Overwritten::new(cell, element, Dot { seq: Seq(seq), ..attempt.record });
+        store.was_overwritten_by_older(entry(attempt.first_seq())..=entry(attempt.record.seq.0), self.0[0].stamp)
+    }
+
     /// The entries whose counterpart in another attempt has been removed or overwritten.
-    pub fn stale_entries(&self, store: &Store) -> DotSet {
+    fn stale_entries(&self, store: &Store) -> DotSet {
         let live: Vec<BTreeSet<_>> =
             self.0.iter().map(|it| it.entries(store).map(|entry| item_of(store, entry)).collect()).collect();
         let mut stale = DotSet::default();
@@ -138,8 +164,12 @@ impl Retried {
                         |other: usize| other > index || !may_skip(leaf) || self.0[other].effect.0 >= attempt.effect.0;
                     let value = (item.clone(), false);
                     (item.0.has_value() || leaf == DataType::Catalog)
-                        && (0..live.len())
-                            .any(|other| other != index && !live[other].contains(&value) && has_written(other))
+                        && (0..live.len()).any(|other| {
+                            other != index
+                                && !live[other].contains(&value)
+                                && has_written(other)
+                                && !self.was_reordered(store, &self.0[other], &item)
+                        })
                 };
                 if is_stale {
                     stale.insert(store.dot(entry));
@@ -203,11 +233,19 @@ impl Retried {
 fn is_overruled(store: &Store, earlier: &Attempt, statement: EntryRef, counter: &Cell) -> bool {
     let item = store.item(counter, &[]);
     let mut statements = item.lifetimes().iter().flat_map(|lifetime| lifetime.statements());
-    let stamp = |entry| Expiry::of_payload(store.payload(entry)).stamp;
-    statements.any(|other| earlier.stamp < stamp(other) && stamp(other) < stamp(statement))
+    let retried = Stamp::of_payload(store.payload(statement));
+    statements.any(|other| {
+        let Expiry { stamp, at, .. } = Expiry::of_payload(store.payload(other));
+        earlier.stamp < stamp && stamp < retried && retried.time() < at
+    })
 }
 
 impl Cancellation {
+    /// Whether it keeps a deleted amount from showing.
+    pub fn is_urgent(&self) -> bool {
+        self.is_deleted
+    }
+
     /// The writer whose increment it cancels.
     pub fn writer(&self) -> WriterId {
         self.repeat.up_to.writer

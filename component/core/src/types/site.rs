@@ -49,23 +49,19 @@ impl Site {
         self.transact(data_type, operation, observed, None)
     }
 
-    /// Applies an operation as an attempt of the one request that has an idempotency key.
+    /// Applies an operation as an attempt of a request whose idempotency key is its text.
     pub fn run_once(&mut self, data_type: DataType, operation: &str) {
-        let once = Once { key: "once".into(), digest: 1 };
+        let once = Once { key: operation.into(), digest: 1 };
         self.transact(data_type, operation, None, Some(once)).expect("the test gives a good operation");
     }
 
     /// Merges the attempts that the store reports, as a replica does.
     pub fn merge_attempts(&mut self) {
-        for key in self.store.take_retried_keys() {
-            for retried in Retried::all(&self.store, &key) {
-                self.store.remove(retried.stale_entries(&self.store));
-                retried.0.iter().for_each(|it| self.store.watch_attempt(&key, it.record, &it.effect));
-                for cancellation in retried.cancellations(&self.store) {
-                    let mut write = Write::begin(&mut self.store, self.writer, usize::MAX);
-                    cancellation.write(&mut write).expect("the store has no limit");
-                    write.commit();
-                }
+        for (_, retried) in Retried::take_due(&mut self.store) {
+            for cancellation in retried.cancellations(&self.store) {
+                let mut write = Write::begin(&mut self.store, self.writer, usize::MAX);
+                cancellation.write(&mut write).expect("the store has no limit");
+                write.commit();
             }
         }
         self.store.assert_sound();

@@ -93,3 +93,18 @@ fn a_late_retry_does_not_shorten_an_extended_ttl() {
     first.set_time(first.stamp.time().plus_ms(60_000));
     assert_eq!(first.read(counter).as_deref(), Some("6"));
 }
+
+#[test]
+fn two_writes_retried_in_the_opposite_order_do_not_remove_each_other() {
+    for (data_type, [first, second], expected) in [
+        (DataType::LwwRegister, [r#"{"set":1}"#, r#"{"set":2}"#], "2"),
+        (DataType::OrSet, [r#"{"add":[1]}"#, r#"{"add":[1,2]}"#], "[1,2]"),
+    ] {
+        let [mut cut_off, mut active] = sites(true);
+        cut_off.run_once(data_type, first);
+        cut_off.run_once(data_type, second);
+        active.run_once(data_type, second);
+        active.run_once(data_type, first);
+        assert_eq!(settle(&mut active, &mut cut_off, data_type).as_deref(), Some(expected));
+    }
+}

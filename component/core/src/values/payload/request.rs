@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::expiry::target;
+use crate::ids::digest::hash;
 use crate::ids::dot::{Dot, Seq};
 use crate::values::cell::{Cell, DataType, IN_PAIR};
 
@@ -45,6 +46,44 @@ pub struct Added(
     i128,
     #[serde(default, skip_serializing_if = "Option::is_none")] Option<u64>,
 );
+
+/// An entry that a request has replaced with a value of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Overwritten {
+    /// A hash of the entry's item and writer.
+    hash: u32,
+    seq: u64,
+}
+
+impl Overwritten {
+    /// The entry with this dot in this item.
+    pub fn new(cell: &Cell, element: &[u8], dot: Dot) -> Self {
+        let parts = [&cell.hash().to_be_bytes()[..], element, &{ dot.writer.0 }.to_be_bytes()];
+        // The lower half is as good as the whole.
+        Self { hash: hash(parts) as u32, seq: dot.seq.0 }
+    }
+}
+
+impl Effect {
+    /// Adds the overwritten entries. They are stored in place of a counter's name, with the type
+    /// number 0, which members of older formats skip.
+    pub fn with_overwritten(mut self, entries: &[Overwritten]) -> Self {
+        if !entries.is_empty() {
+            let texts: Vec<String> = entries.iter().map(|it| format!("{:08x}{:x}", it.hash, it.seq)).collect();
+            self.1.push(Added(texts.join(" "), Vec::new(), 0, 0, 0, None));
+        }
+        self
+    }
+
+    /// The inverse of [`Self::with_overwritten`].
+    pub fn overwritten(&self) -> impl Iterator<Item = Overwritten> + '_ {
+        let texts = self.1.iter().filter(|added| added.2 == 0).flat_map(|added| added.0.split(' '));
+        texts.filter_map(|text| {
+            let (hash, seq) = text.split_at_checked(8)?;
+            Some(Overwritten { hash: u32::from_str_radix(hash, 16).ok()?, seq: u64::from_str_radix(seq, 16).ok()? })
+        })
+    }
+}
 
 impl Recorded {
     /// `None`: somebody has written something else under the reserved name.
