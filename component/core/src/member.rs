@@ -68,6 +68,8 @@ pub struct Members {
     least_awake_until: Timestamp,
     /// Members that were not added, since the table was full.
     pub refused: u64,
+    /// Whether a peer has sent its list of members.
+    pub has_list: bool,
 }
 
 /// A member heard within this time counts as awake whatever its lease says: its clock may be behind this one.
@@ -81,6 +83,7 @@ impl Members {
         Self {
             table: Directory::default(),
             sources: BTreeMap::new(),
+            has_list: false,
             retention_ms,
             skew_ms,
             expire_at: Timestamp(0),

@@ -114,6 +114,8 @@ pub struct Replica {
     has_left: bool,
     /// The time of the last call. After a pause beyond the retention the replica starts anew.
     last_call: Timestamp,
+    /// When it asked to be called next; `None` while it is asleep.
+    wants_call: Option<Timestamp>,
     /// Whether repair has changed the state since it was last idle.
     has_gained: bool,
     /// When to send lease and root again.
@@ -194,6 +196,7 @@ impl Replica {
             is_awake: false,
             has_left: false,
             last_call: turn.now,
+            wants_call: None,
             has_gained: false,
             beat_at: None,
             has_told_complete: config.bootstrap_ms == 0,
@@ -403,6 +406,9 @@ impl Replica {
             self.notice_silence(turn.now);
             if pause_ms > STILL_MS {
                 self.repair.stood_still(turn.now);
+                if self.wants_call.is_none_or(|at| turn.now.since_ms(at) > STILL_MS) {
+                    self.clocks.resume(turn.now);
+                }
             }
             if let Some(overlay) = &mut self.overlay {
                 overlay.look_at_clock(turn.now);
@@ -475,6 +481,7 @@ impl Replica {
             self.outage.note_publish(turn.now);
         }
         let next_tick = self.next_tick(turn.now);
+        self.wants_call = next_tick.filter(|_| self.is_awake);
         let open = [self.gathering.first_message(), self.outbox.first_message(), self.log.first_message()];
         let done_with = open.into_iter().flatten().min().map_or(self.messages, |first| first - 1);
         Effects {

@@ -117,13 +117,6 @@ impl History {
         }
     }
 
-    /// Whether this amount is what a writer has counted since a total that somebody else deleted. `last`: its last one.
-    pub fn is_left_of(&self, last: Dot, amount: i128) -> bool {
-        let Some(own) = self.totals.get(&last) else { return false };
-        let taken = self.taken.iter().filter(|dot| dot.writer == last.writer).map(|dot| &self.totals[dot]);
-        taken.filter(|total| total.cell == own.cell).any(|total| own.counted - total.counted == amount)
-    }
-
     /// Whether this dot put such a total into this counter, and somebody other than its writer deleted it.
     pub fn was_deleted(&self, dot: Dot, cell: &Cell, amount: i128) -> bool {
         self.taken.contains(&dot) && (&self.totals[&dot].cell, self.totals[&dot].amount) == (cell, amount)

@@ -351,48 +351,6 @@ impl Witness {
         Ok(Some(self.history.add(write)))
     }
 
-    /// A node may have taken off its own totals what others deleted: what it has counted since is left.
-    fn take_off(&mut self, scene: Scene<'_>) -> Result<()> {
-        let mind = &mut self.minds[scene.node];
-        let Some(writer) = mind.writer else { return Ok(()) };
-        let last = scene.store.seen(writer).map_or(0, |seen| seen.max());
-        while mind.view.tail(writer) < last {
-            let first = mind.view.tail(writer) + 1;
-            let total_at = |seq| {
-                let entry = scene.store.entries_within(writer, seq, seq).next()?;
-                let cell = scene.store.cell_of(entry);
-                Some((cell, Content::of_payload(cell.leaf, scene.store.payload(entry))?))
-            };
-            let own = |cell| mind.view.of_cell(cell).map(|(dot, _)| dot).filter(|dot| dot.writer == writer);
-            let is_left = |cell, left| {
-                let is_right = |former| !scene.store.is_live(former) && self.history.is_left_of(former, left);
-                own(cell).last().is_some_and(is_right)
-            };
-            let found = match (total_at(first), total_at(first + 1)) {
-                // A restart marker, and what is left.
-                (Some((cell, Content::Total(0))), Some((_, Content::Total(left)))) => {
-                    is_left(cell, left).then(|| (cell, vec![0, left]))
-                }
-                (Some(_), _) => None,
-                (None, _) => mind.view.cells().find(|cell| is_left(cell, 0)).map(|cell| (cell, Vec::new())),
-            };
-            // Else it is a write that is done again, which is looked at elsewhere.
-            let Some((cell, totals)) = found else { return Ok(()) };
-            let is_of_it = |fact: &Fact| matches!(fact.content, Content::Baseline(leaf, ..) if leaf == cell.leaf);
-            let baselines = mind.view.of_cell(&cell.baselines()).filter(|(_, fact)| is_of_it(fact));
-            let obsolete = baselines.map(|(dot, _)| dot).filter(|dot| !scene.store.is_live(*dot));
-            let (seqs, drops) = (first..first + totals.len().max(1) as u64, own(cell).chain(obsolete).collect());
-            let facts = totals.into_iter().map(|total| Fact { cell: cell.clone(), content: Content::Total(total) });
-            let puts = seqs.clone().map(|seq| Dot { writer, seq: Seq(seq) }).zip(facts.map(Rc::new)).collect();
-            self.model.made(writer, seqs.clone(), &puts, &drops);
-            mind.view.write(writer, seqs.clone(), &puts, &drops);
-            let write = Write { operations: Vec::new(), writer, seqs, puts, drops, confirmed: false };
-            mind.burst.push(self.history.add(write));
-            self.taken_off += 1;
-        }
-        Ok(())
-    }
-
     /// A node may have written baselines: each must be a total that was deleted.
     fn note_baselines(&mut self, Scene { node, store, .. }: Scene<'_>) -> Result<()> {
         let mind = &mut self.minds[node];
@@ -420,7 +378,7 @@ impl Witness {
                 drops,
                 confirmed: false,
             }));
-            self.baselines += 1;
+            *(if up_to.writer == writer { &mut self.taken_off } else { &mut self.baselines }) += 1;
         }
         Ok(())
     }
@@ -472,7 +430,6 @@ impl Witness {
         if let Some(asleep) = mind.asleep.take_if(is_recalled) {
             mind.view.join_view(&asleep);
         }
-        self.take_off(scene)?;
         if effects.serve_anyone && !self.minds[scene.node].to_redo.is_empty() {
             self.redo(scene)?;
         }

@@ -10,15 +10,29 @@ const CLOCKS_MAX: usize = 64;
 /// The age at which an offset is replaced by the next sample. Until then the least delayed sample counts.
 const SAMPLE_MS: u64 = 300_000;
 
+/// How long after resuming a replica may still be receiving frames that have waited for it.
+const BACKLOG_MS: u64 = 3_000;
+
 #[derive(Clone, Debug, Default)]
 pub struct Clocks {
     /// The offset in milliseconds (negative: the clock is behind), and when it was measured.
     seen: BTreeMap<String, (i64, Timestamp)>,
+    /// When this replica last resumed after a freeze or an outage.
+    resumed_at: Option<Timestamp>,
 }
 
 impl Clocks {
+    /// Ignores the samples of the next moments. A frame that has waited in the inbox would make its
+    /// sender's clock seem behind, and items would then expire late.
+    pub fn resume(&mut self, now: Timestamp) {
+        self.resumed_at = Some(now);
+    }
+
     /// Adds a sample. The delay of the message makes the offset seem smaller than it is.
     pub fn note(&mut self, name: &str, ahead_ms: i64, now: Timestamp) {
+        if ahead_ms < 0 && self.resumed_at.is_some_and(|at| now.0.abs_diff(at.0) < BACKLOG_MS) {
+            return;
+        }
         if let Some((known, at)) = self.seen.get_mut(name)
             && now.since_ms(*at) < SAMPLE_MS
         {

@@ -17,6 +17,9 @@ const ROUND_MS: u64 = 5_000;
 /// How long a collection waits for its probe and for the check of the inbox.
 const TIMEOUT_MS: u64 = 2 * PROBE_MS as u64;
 
+/// After this time a replica has heard of the awake members, even if their list was lost.
+const MEMBERS_HEARD_MS: u64 = 60_000;
+
 /// The state of garbage collection for expired entries.
 #[derive(Debug, Default)]
 pub(super) struct Collector {
@@ -62,11 +65,18 @@ impl Replica {
     pub(super) fn ttl_format(&self, now: Timestamp) -> TtlFormat {
         if self.has_older_members(now) {
             TtlFormat::Plain
-        } else if self.repair.is_complete() || self.store.has_ttls_with_generations() {
+        } else if self.store.has_ttls_with_generations() || self.knows_all_members(now) {
             TtlFormat::Generations
         } else {
             TtlFormat::Undecided
         }
+    }
+
+    /// A replica can have the whole state before the list of members reaches it.
+    fn knows_all_members(&self, now: Timestamp) -> bool {
+        let has_founded = self.config.bootstrap_ms == 0 || self.repair.found_nobody() || self.members.len() <= 1;
+        let has_heard_all = now.since_ms(Timestamp(self.incarnation)) > MEMBERS_HEARD_MS;
+        self.repair.is_complete() && (self.members.has_list || has_founded || has_heard_all)
     }
 
     fn is_short_of_memory(&self) -> bool {

@@ -74,6 +74,7 @@ impl Replica {
             Body::Near(near) => self.take_near(from, near, turn),
             Body::Members(members) => {
                 if self.hear(from, Root::Passing, turn) {
+                    self.members.has_list = true;
                     self.take_members(&members, Some(from.name()), turn);
                 }
             }

@@ -55,6 +55,7 @@ impl Replica {
         }
         if self.outage.is_on() {
             self.collector.postpone(now);
+            self.clocks.resume(now);
         }
         let long_ms = self.pace().wait_ms / 2;
         if self.outage.began.take().is_some_and(|at| now.since_ms(at) > long_ms) {

@@ -233,6 +233,19 @@ impl Item<'_> {
         pieces.filter(|piece| self.lifetime_of(*piece).is_none()).map(|piece| self.name_of(piece)).collect()
     }
 
+    /// Whether a statement can be removed without leaving a piece outside all lifetimes: it has no
+    /// pieces, or they stay in the lifetime of another statement, which `is_substitute` accepts.
+    pub fn is_dispensable(&self, statement: EntryRef, is_substitute: impl Fn(Expiry) -> bool) -> bool {
+        let Some((lifetime, own)) = self.statements().find(|(_, it)| it.entry == statement) else { return false };
+        let pieces = self.pieces_of(lifetime);
+        let follows_own = |piece: &Piece| precedes(self.name_of(*piece), own.dot);
+        let mut others = lifetime.statements.iter().filter(|other| other.entry != statement);
+        let is_replaceable = others.any(|other| other.span.born <= own.span.born && is_substitute(other.expiry));
+        // In types that keep one entry per write, a statement only concerns the entry before it.
+        let is_unused = pieces.is_empty() || (!self.cell.leaf.merges_entries() && self.covers.is_empty());
+        !pieces.iter().any(follows_own) && (is_unused || is_replaceable)
+    }
+
     /// The covers that lie in no lifetime, or name no piece any more.
     pub fn obsolete_covers(&self) -> impl Iterator<Item = EntryRef> + '_ {
         let exists = |dot: &Dot| match dot.writer {

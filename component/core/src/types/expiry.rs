@@ -90,7 +90,8 @@ pub fn write_item(
     let current = item.current().map(|lifetime| (lifetime.span, lifetime.expiry));
     let span =
         current.map_or(Span { born: now, written: now }, |(span, _)| Span { written: span.written.max(now), ..span });
-    let keeps_expired = has_spans && merges_entries(cell.leaf);
+    // Expired entries that the write would not replace must stay, in case the TTL was extended.
+    let keeps_expired = has_spans && cell.leaf.merges_entries();
     // A new generation without a TTL still needs a statement, to record that it began after the
     // deadline. With the least stamp it yields to an extension that is still on its way.
     let unbounded = (keeps_expired && !item.lifetimes().is_empty())
@@ -106,12 +107,6 @@ pub fn write_item(
         Some(expiry) => state(write, (cell, element), expiry, has_spans.then_some(span)),
         None => Ok(()),
     }
-}
-
-/// Whether the value of this type depends on entries that a write does not replace. A write after
-/// the deadline has to leave those in place, in case the TTL turns out to be extended.
-fn merges_entries(leaf: DataType) -> bool {
-    leaf.is_counter() || matches!(leaf, DataType::MaxRegister | DataType::MinRegister | DataType::IVar)
 }
 
 /// The generation in which a counter counts: the oldest of the current lifetime, or a new one.
@@ -134,7 +129,7 @@ fn superseded(write: &Write<'_>, item: &Item<'_>, cell: &Cell, keeps_expired: bo
     let is_foreign = |entry: &EntryRef| store.dot(*entry).writer != write.writer();
     if store.ttl_format == TtlFormat::Undecided
         && !keeps_expired
-        && merges_entries(cell.leaf)
+        && cell.leaf.merges_entries()
         && entries.iter().any(is_foreign)
     {
         // A peer may have an extension, and this replica will soon know whether it can keep them.

@@ -111,7 +111,8 @@ impl Retried {
             keys.flat_map(|key| Self::all(store, &key).into_iter().map(move |it| (key.clone(), it))).collect();
         due.iter().for_each(|(key, retried)| retried.watch(store, key));
         for (_, retried) in &due {
-            store.remove(retried.stale_entries(store));
+            store.remove(retried.stale_values(store));
+            store.remove(retried.stale_statements(store));
         }
         due
     }
@@ -146,32 +147,46 @@ impl Retried {
         store.was_overwritten_by_older(entry(attempt.first_seq())..=entry(attempt.record.seq.0), self.0[0].stamp)
     }
 
-    /// The entries whose counterpart in another attempt has been removed or overwritten.
-    fn stale_entries(&self, store: &Store) -> DotSet {
-        let live: Vec<BTreeSet<_>> =
-            self.0.iter().map(|it| it.entries(store).map(|entry| item_of(store, entry)).collect()).collect();
+    /// The values whose counterpart in another attempt has been removed or overwritten.
+    fn stale_values(&self, store: &Store) -> DotSet {
+        let values = |attempt: &Attempt| {
+            let items = attempt.entries(store).map(|entry| (item_of(store, entry), store.dot(entry)));
+            items.filter(|((_, is_statement), _)| !is_statement).map(|((item, _), dot)| (item, dot)).collect::<Vec<_>>()
+        };
+        let values: Vec<_> = self.0.iter().map(values).collect();
+        let live: Vec<BTreeSet<_>> = values.iter().map(|all| all.iter().map(|(item, _)| item).collect()).collect();
         let mut stale = DotSet::default();
         for (index, attempt) in self.0.iter().enumerate() {
-            for entry in attempt.entries(store) {
-                let (item, is_statement) = item_of(store, entry);
+            for (item, dot) in &values[index] {
                 let leaf = item.0.leaf;
-                let is_stale = if leaf.is_counter() {
-                    let sets_ttl = is_statement && Stamp::of_payload(store.payload(entry)) == attempt.stamp;
-                    sets_ttl && self.0[..index].iter().any(|earlier| is_overruled(store, earlier, entry, &item.0))
-                } else {
+                let has_lost_it = |(number, other): (usize, &Attempt)| {
                     // An earlier attempt that found the value in place says nothing about this one.
-                    let has_written =
-                        |other: usize| other > index || !may_skip(leaf) || self.0[other].effect.0 >= attempt.effect.0;
-                    let value = (item.clone(), false);
-                    (item.0.has_value() || leaf == DataType::Catalog)
-                        && (0..live.len()).any(|other| {
-                            other != index
-                                && !live[other].contains(&value)
-                                && has_written(other)
-                                && !self.was_reordered(store, &self.0[other], &item)
-                        })
+                    let has_written = number > index || !may_skip(leaf) || other.effect.0 >= attempt.effect.0;
+                    has_written && !live[number].contains(item) && !self.was_reordered(store, other, item)
                 };
-                if is_stale {
+                let is_value = (item.0.has_value() && !leaf.is_counter()) || leaf == DataType::Catalog;
+                if is_value && self.0.iter().enumerate().any(has_lost_it) {
+                    stale.insert(*dot);
+                }
+            }
+        }
+        stale
+    }
+
+    /// The statements that must not apply any more, as far as no entry depends on them: those whose
+    /// value is gone, and those with which a retry would override a TTL set after the first attempt.
+    fn stale_statements(&self, store: &Store) -> DotSet {
+        let mut stale = DotSet::default();
+        for attempt in &self.0 {
+            for entry in attempt.entries(store) {
+                let ((cell, element), true) = item_of(store, entry) else { continue };
+                let item = store.item(&cell, element);
+                let own = Expiry::of_payload(store.payload(entry));
+                let overrules = |other: Expiry| {
+                    let is_between = self.0[0].stamp < other.stamp && other.stamp < own.stamp;
+                    own.stamp == attempt.stamp && is_between && own.stamp.time() < other.at
+                };
+                if item.is_dispensable(entry, overrules) {
                     stale.insert(store.dot(entry));
                 }
             }
@@ -226,18 +241,6 @@ impl Retried {
         let others = self.by_precedence(store).into_iter().skip(1);
         others.filter(|it| !self.has_generations() || it.is_late(store)).map(|it| it.record).collect()
     }
-}
-
-/// Whether a counter's TTL was set again after an earlier attempt, so that the `statement` of a
-/// later attempt must not override it.
-fn is_overruled(store: &Store, earlier: &Attempt, statement: EntryRef, counter: &Cell) -> bool {
-    let item = store.item(counter, &[]);
-    let mut statements = item.lifetimes().iter().flat_map(|lifetime| lifetime.statements());
-    let retried = Stamp::of_payload(store.payload(statement));
-    statements.any(|other| {
-        let Expiry { stamp, at, .. } = Expiry::of_payload(store.payload(other));
-        earlier.stamp < stamp && stamp < retried && retried.time() < at
-    })
 }
 
 impl Cancellation {

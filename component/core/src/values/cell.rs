@@ -123,6 +123,11 @@ impl DataType {
         matches!(self, Self::GCounter | Self::PnCounter | Self::BCounter | Self::LexCounter)
     }
 
+    /// Whether its value depends on entries that a write leaves in place.
+    pub fn merges_entries(self) -> bool {
+        self.is_counter() || matches!(self, Self::MaxRegister | Self::MinRegister | Self::IVar)
+    }
+
     /// Whether it is no type of the API.
     pub fn is_hidden(self) -> bool {
         Self::HIDDEN.contains(&self)

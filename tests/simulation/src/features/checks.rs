@@ -5,6 +5,7 @@ use dayfly_core::cell::DataType;
 use serde_json::{Value, json};
 
 use super::item::NEVER;
+use super::key::is_counter;
 use super::knowledge::EventSet;
 use super::reading::RADIX;
 use super::report::{Rule, Situation};
@@ -111,13 +112,13 @@ impl Scenario<'_> {
     /// retried only has to converge.
     pub fn violate_item(&mut self, rule: Rule, index: usize, problem: &str) {
         let item = &mut self.items[index];
-        let may_be_temporary =
-            matches!(rule, Rule::RemovalCoversRetries | Rule::EmptyCounterIsAbsent | Rule::CountsOnce)
-                && item.settled != item.all()
-                && item.events.iter().any(|event| event.attempts.len() > 1);
-        let rule = if may_be_temporary { Rule::AttemptsMergeAtOnce } else { rule };
-        if !item.has_weak_rules && !item.is_broken {
-            item.is_broken = !may_be_temporary;
+        // The attempts of an increment may count for a second after they have met (Retries 3).
+        let may_be_temporary = matches!(rule, Rule::RemovalCoversRetries | Rule::CountsOnce)
+            && is_counter(item.address.leaf)
+            && item.settled != item.all()
+            && item.events.iter().any(|event| event.attempts.len() > 1);
+        if !item.has_weak_rules && !item.is_broken && !may_be_temporary {
+            item.is_broken = true;
             let address = item.address.clone();
             let problem = format!("{} {address:?}: {problem}", self.keys[address.key].path());
             self.violate(rule, Some(address.key), &problem);

@@ -185,7 +185,9 @@ impl<'i> Judge<'i> {
             let is_deduplicated = (self.known.must | removed | expired).contains(attempts);
             if expired.contains(attempts) {
                 fates.expired |= this;
-            } else if is_deduplicated && !(attempts & removed).is_empty() {
+            } else if removed.contains(attempts)
+                || (is_deduplicated && (attempts & removed).any(|it| !self.event(it).may_be_redundant))
+            {
                 fates.removed |= this;
             } else {
                 fates.possible |= this;

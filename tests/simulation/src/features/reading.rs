@@ -1,5 +1,6 @@
 //! The section "Types" of the guarantees: which values can result from the fates of the writes.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use dayfly_core::cell::DataType;
@@ -66,13 +67,14 @@ impl Judge<'_> {
     }
 
     /// Whether a retry may have erased a write that was made after its first attempt. If that first
-    /// attempt was overwritten too, neither value is left (Retries 3).
+    /// attempt was overwritten too, neither value is left (a limit of "Retries").
     fn may_overwrite_each_other(&self, group: EventSet) -> bool {
+        let replicas: BTreeSet<usize> = group.iter().map(|write| self.event(write).node.0).collect();
         group.any(|retry| {
             let attempts = self.attempts(retry);
             let overwritten = self.event(retry).unexpired.may - attempts;
             (attempts - EventSet::of(retry)).any(|first| {
-                overwritten.any(|write| self.event(write).seen.may.has(first) || (self.overwrites() && first < write))
+                overwritten.any(|write| self.event(write).seen.may.has(first) || (replicas.len() > 2 && first < write))
             })
         })
     }
@@ -126,7 +128,9 @@ impl Judge<'_> {
             }
         }
         if value == 0 && fates.possible.is_empty() {
-            return Err((Rule::EmptyCounterIsAbsent, None));
+            // Cancelled attempts may read 0 (a limit of "Retries").
+            let has_retries = self.item.writes.any(|write| self.attempts(write).len() > 1);
+            return if has_retries { Ok(()) } else { Err((Rule::EmptyCounterIsAbsent, None)) };
         }
         if value.is_null() { Ok(()) } else { self.check_possible(fates, self.item.writes) }
     }

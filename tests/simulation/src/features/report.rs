@@ -26,9 +26,6 @@ pub enum Rule {
     EmptyCounterIsAbsent,
     /// An increment counts once (Retries 1).
     CountsOnce,
-    /// One of the last three is broken at a replica that has both attempts, but the cluster has not
-    /// converged since, so the fault may be temporary (Retries 3).
-    AttemptsMergeAtOnce,
     /// A retry succeeds at a replica that has the first attempt (Retries 2).
     RetrySucceeds,
     /// A bootstrapping or disconnected replica does not reject a retry (Retries 2).
