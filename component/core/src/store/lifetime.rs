@@ -7,10 +7,11 @@
 //!
 //! An entry belongs to the lifetime of, in this order:
 //!
-//! 1. the latest cover that names it;
+//! 1. the latest cover that names it and was made by a write to the item;
 //! 2. its generation, if it is a counter's total in a generation cell;
 //! 3. the next statement of its own writer, since a write to an expiring item ends with one;
-//! 4. a statement in an older member format, if it is a total from before the upgrade.
+//! 4. a statement in an older member format, if it is a total from before the upgrade;
+//! 5. the earliest weak cover that names it.
 //!
 //! Any other entry was written without knowledge of a TTL, and does not expire.
 
@@ -22,7 +23,7 @@ use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
-use crate::values::payload::expiry::{Expiry, Form, Span, target};
+use crate::values::payload::expiry::{Cover, Expiry, Form, Span, target};
 
 /// A period in which an item exists without a break.
 #[derive(Clone, Debug)]
@@ -62,9 +63,9 @@ pub struct Item<'s> {
     element: &'s [u8],
     /// In order of time; they do not overlap.
     lifetimes: Vec<Lifetime>,
-    covers: Vec<(EntryRef, Timestamp, Vec<Dot>)>,
-    /// The index of the lifetime to which covers assign a dot.
-    covered: BTreeMap<Dot, usize>,
+    covers: Vec<(EntryRef, Cover)>,
+    /// The index of the lifetime to which covers assign a dot, by whether they are weak.
+    covered: BTreeMap<(bool, Dot), usize>,
 }
 
 impl Lifetime {
@@ -109,7 +110,7 @@ impl Store {
         for entry in self.find(&cell.expiry()).into_iter().flat_map(|found| self.entries_of_element(found, &target)) {
             match Form::of_payload(self.payload(entry)) {
                 Form::Statement(expiry, span) => statements.push(self.statement(&cell, entry, expiry, span)),
-                Form::Cover(time, dots) => covers.push((entry, time, dots)),
+                Form::Cover(cover) => covers.push((entry, cover)),
             }
         }
         statements.sort_by_key(|statement| statement.span.born);
@@ -120,11 +121,12 @@ impl Store {
                 None => lifetimes.push(Lifetime::of(statement)),
             }
         }
-        covers.sort_by_key(|(_, time, _)| *time);
         let mut covered = BTreeMap::new();
-        for (_, time, dots) in &covers {
-            if let Some(index) = lifetimes.iter().position(|lifetime| lifetime.includes(*time)) {
-                covered.extend(dots.iter().map(|dot| (*dot, index)));
+        for (_, Cover { time, is_weak, dots, .. }) in &covers {
+            let Some(index) = lifetimes.iter().position(|lifetime| lifetime.includes(*time)) else { continue };
+            for dot in dots {
+                let known = covered.entry((*is_weak, *dot)).or_insert(index);
+                *known = if *is_weak { index.min(*known) } else { index.max(*known) };
             }
         }
         Item { store: self, cell, element, lifetimes, covers, covered }
@@ -207,12 +209,15 @@ impl Item<'_> {
     /// The lifetime that a piece belongs to.
     pub fn lifetime_of(&self, piece: Piece) -> Option<&Lifetime> {
         let dot = self.name_of(piece);
-        if let Some(index) = self.covered.get(&dot) {
-            return Some(&self.lifetimes[*index]);
-        }
-        if let Piece::Generation(born) = piece {
-            return self.lifetime_at(Timestamp(born));
-        }
+        let covered = |is_weak| self.covered.get(&(is_weak, dot)).map(|index| &self.lifetimes[*index]);
+        let own = || match piece {
+            Piece::Generation(born) => self.lifetime_at(Timestamp(born)),
+            Piece::Entry(_) => self.lifetime_by_statement(dot),
+        };
+        covered(false).or_else(own).or_else(|| covered(true))
+    }
+
+    fn lifetime_by_statement(&self, dot: Dot) -> Option<&Lifetime> {
         let own = self.statements().filter(|(_, it)| precedes(dot, it.dot)).min_by_key(|(_, it)| it.dot);
         let ends_all = |(lifetime, it): &(&Lifetime, &Statement)| {
             let is_old = !dot.writer.has_generations() || dot.writer.made() <= it.span.written;
@@ -235,15 +240,16 @@ impl Item<'_> {
 
     /// Whether a statement can be removed without leaving a piece outside all lifetimes: it has no
     /// pieces, or they stay in the lifetime of another statement, which `is_substitute` accepts.
-    pub fn is_dispensable(&self, statement: EntryRef, is_substitute: impl Fn(Expiry) -> bool) -> bool {
+    /// `sets_ttl`: the statement does not just repeat the TTL of another write.
+    pub fn is_dispensable(&self, statement: EntryRef, sets_ttl: bool, is_substitute: impl Fn(Expiry) -> bool) -> bool {
         let Some((lifetime, own)) = self.statements().find(|(_, it)| it.entry == statement) else { return false };
         let pieces = self.pieces_of(lifetime);
         let follows_own = |piece: &Piece| precedes(self.name_of(*piece), own.dot);
         let mut others = lifetime.statements.iter().filter(|other| other.entry != statement);
         let is_replaceable = others.any(|other| other.span.born <= own.span.born && is_substitute(other.expiry));
         // In types that keep one entry per write, a statement only concerns the entry before it.
-        let is_unused = pieces.is_empty() || (!self.cell.leaf.merges_entries() && self.covers.is_empty());
-        !pieces.iter().any(follows_own) && (is_unused || is_replaceable)
+        let is_unused = !self.cell.leaf.merges_entries() && self.covers.is_empty();
+        pieces.is_empty() || (sets_ttl && !pieces.iter().any(follows_own) && (is_unused || is_replaceable))
     }
 
     /// The covers that lie in no lifetime, or name no piece any more.
@@ -253,14 +259,14 @@ impl Item<'_> {
             _ => self.store.is_live(*dot),
         };
         let covers = self.covers.iter();
-        let obsolete =
-            covers.filter(move |(_, time, dots)| self.lifetime_at(*time).is_none() || !dots.iter().any(exists));
+        let obsolete = covers
+            .filter(move |(_, Cover { time, dots, .. })| self.lifetime_at(*time).is_none() || !dots.iter().any(exists));
         obsolete.map(|(entry, ..)| *entry)
     }
 
     /// The statements and covers of a lifetime.
     pub fn metadata_of<'a>(&'a self, lifetime: &'a Lifetime) -> impl Iterator<Item = EntryRef> + 'a {
-        let covers = self.covers.iter().filter(|(_, time, _)| lifetime.includes(*time));
+        let covers = self.covers.iter().filter(|(_, cover)| lifetime.includes(cover.time));
         lifetime.statements().chain(covers.map(|(entry, ..)| *entry))
     }
 

@@ -4,13 +4,12 @@
 //! ones of the same lifetime. So the value never reaches another replica without its deadline.
 
 use crate::ids::clock::Stamp;
-use crate::ids::dot::Dot;
 use crate::refusal::Refusal;
 use crate::store::{EntryRef, Item, ItemKey, ItemPiece, Lifetime, Store, TtlFormat, Write};
 use crate::time::Timestamp;
 use crate::types::register;
 use crate::values::cell::{Cell, DataType};
-use crate::values::payload::expiry::{COVER_DOTS_MAX, Expiry, Span, TIME_END, cover, target};
+use crate::values::payload::expiry::{Cover, Expiry, Span, TIME_END, target};
 
 /// How many expired lifetimes an item keeps at each end while it waits for garbage collection.
 /// This bounds the cost of an item with a very short TTL, and of a long outage.
@@ -156,13 +155,12 @@ fn state(
     let Some(span) = span else { return Ok(write.put(&cell.expiry(), &expiry.payload(cell.leaf, element))?) };
     write.put(&cell.expiry(), &expiry.payload_with(span, cell.leaf, element))?;
     let dots = write.store().item(cell, element).uncovered();
-    put_cover(write, (cell, element), &Uncovered { time: span.born, deadline: expiry.at, dots })
+    put_cover(write, (cell, element), &Cover { time: span.born, review_at: expiry.at, is_weak: false, dots })
 }
 
 /// Covers as many entries as one cover holds. A correction takes care of the rest.
-fn put_cover(write: &mut Write<'_>, (cell, element): (&Cell, &[u8]), uncovered: &Uncovered) -> Result<(), Refusal> {
-    let Some(dots) = uncovered.dots.chunks(COVER_DOTS_MAX).next() else { return Ok(()) };
-    Ok(write.put(&cell.expiry(), &cover(uncovered.time, uncovered.deadline, dots, cell.leaf, element))?)
+fn put_cover(write: &mut Write<'_>, (cell, element): (&Cell, &[u8]), cover: &Cover) -> Result<(), Refusal> {
+    if cover.dots.is_empty() { Ok(()) } else { Ok(write.put(&cell.expiry(), &cover.payload(cell.leaf, element))?) }
 }
 
 /// Removes the observed statements and covers of an element that is removed from its set.
@@ -172,28 +170,24 @@ pub fn remove(write: &mut Write<'_>, cell: &Cell, element: &[u8]) {
 
 /// Entries that were written without knowledge of their item's TTL.
 #[derive(Debug)]
-pub struct Uncovered {
-    /// A time before the deadline at which they were known to exist.
-    time: Timestamp,
-    deadline: Timestamp,
-    dots: Vec<Dot>,
-}
+pub struct Uncovered(Cover);
 
 impl Uncovered {
     /// Finds them in an item whose deadline has not passed.
     pub fn find(store: &Store, (cell, element): &ItemKey) -> Option<Self> {
         let item = store.item(cell, element);
         let lifetime = governing(store, &item, cell).filter(|lifetime| !lifetime.expiry.is_lifted)?;
-        let (time, deadline, dots) = (lifetime.span.born.max(store.now()), lifetime.expiry.at, item.uncovered());
-        (!dots.is_empty()).then_some(Self { time, deadline, dots })
+        let (time, review_at, dots) = (lifetime.span.born.max(store.now()), lifetime.expiry.at, item.uncovered());
+        // Weak, since a statement that has expired them may be on its way.
+        (!dots.is_empty()).then_some(Self(Cover { time, review_at, is_weak: true, dots }))
     }
 
     /// Assigns them to the lifetime, unless that has been done meanwhile.
     pub fn cover(&self, write: &mut Write<'_>, (cell, element): &ItemKey) -> Result<(), Refusal> {
         let item = write.store().item(cell, element);
-        let mut dots = item.lifetime_at(self.time).map(|_| item.uncovered()).unwrap_or_default();
-        dots.retain(|dot| self.dots.contains(dot));
-        put_cover(write, (cell, element), &Self { dots, ..*self })
+        let mut dots = item.lifetime_at(self.0.time).map(|_| item.uncovered()).unwrap_or_default();
+        dots.retain(|dot| self.0.dots.contains(dot));
+        put_cover(write, (cell, element), &Cover { dots, ..self.0 })
     }
 }
 

@@ -184,9 +184,9 @@ impl Retried {
                 let own = Expiry::of_payload(store.payload(entry));
                 let overrules = |other: Expiry| {
                     let is_between = self.0[0].stamp < other.stamp && other.stamp < own.stamp;
-                    own.stamp == attempt.stamp && is_between && own.stamp.time() < other.at
+                    is_between && own.stamp.time() < other.at
                 };
-                if item.is_dispensable(entry, overrules) {
+                if item.is_dispensable(entry, own.stamp == attempt.stamp, overrules) {
                     stale.insert(store.dot(entry));
                 }
             }

@@ -53,11 +53,18 @@ impl Judge<'_> {
             || self.event(write).seen.must.has(event)
     }
 
+    /// Whether the claim to an `ivar` may have expired with an earlier one before `later` was made.
+    fn may_have_lost_claim(&self, claim: usize, later: usize) -> bool {
+        self.item.address.leaf == DataType::IVar
+            && self.ttls().any(|ttl| self.is_before_deadline(claim, ttl) && !self.is_before_deadline(later, ttl))
+    }
+
     /// Whether another TTL certainly took the place of `ttl` before its deadline (rules 4 and 5).
     fn is_replaced(&self, ttl: usize, write: usize) -> bool {
         ((self.item.ttls & self.known.must) - self.attempts(ttl)).any(|other| {
             self.overlaps(other, ttl)
                 && self.outranks(other, ttl)
+                && !self.may_have_lost_claim(other, ttl)
                 && self.attempts(other).all(|other| {
                     let is_under_other = other == write || self.event(write).seen.must.has(other);
                     self.known.must.has(other)

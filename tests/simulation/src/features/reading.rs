@@ -176,6 +176,9 @@ impl Judge<'_> {
         let just_before = Self { clock: (deadline - 1).min(self.clock + HORIZON_MS), ..*self };
         let was_set =
             deadline == NEVER || (self.item.ttls & self.known.may).any(|ttl| self.item.deadline(ttl) == deadline);
-        self.has_open_deletion_race() || (was_set && fates.possible.any(|write| !just_before.must_be_expired(write)))
+        // Without possible writes it is a counter that reads 0.
+        self.has_open_deletion_race()
+            || fates.possible.is_empty()
+            || (was_set && fates.possible.any(|write| !just_before.must_be_expired(write)))
     }
 }

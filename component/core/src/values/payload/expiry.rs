@@ -52,8 +52,22 @@ pub struct Span {
 pub enum Form {
     /// A statement of a deadline. Member formats before 6 have no span.
     Statement(Expiry, Option<Span>),
-    /// Assigns the entries with these dots to the lifetime that includes this time.
-    Cover(Timestamp, Vec<Dot>),
+    /// See the type.
+    Cover(Cover),
+}
+
+/// Assigns entries to a lifetime. It sets no deadline.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cover {
+    /// A time within the lifetime.
+    pub time: Timestamp,
+    /// When to check whether the cover is still needed.
+    pub review_at: Timestamp,
+    /// A weak cover applies only to entries that belong to no other lifetime. It is stored in the
+    /// bit that marks a lifted deadline.
+    pub is_weak: bool,
+    /// The entries. Only the first [`COVER_DOTS_MAX`] are encoded.
+    pub dots: Vec<Dot>,
 }
 
 impl Expiry {
@@ -79,16 +93,19 @@ impl Expiry {
     }
 }
 
-/// Encodes a cover of at most [`COVER_DOTS_MAX`] dots. It sets no deadline: `review_at` only says
-/// when to check whether it is still needed.
-pub fn cover(time: Timestamp, review_at: Timestamp, dots: &[Dot], leaf: DataType, element: &[u8]) -> Vec<u8> {
-    let count = u16::try_from(dots.len()).expect("the caller keeps the bound");
-    let mut middle = [&[COVER][..], &count.to_be_bytes()].concat();
-    for Dot { writer, seq } in dots {
-        middle.extend({ writer.0 }.to_be_bytes());
-        middle.extend(seq.0.to_be_bytes());
+impl Cover {
+    /// Encodes it.
+    pub fn payload(&self, leaf: DataType, element: &[u8]) -> Vec<u8> {
+        let dots = &self.dots[..self.dots.len().min(COVER_DOTS_MAX)];
+        // The cast holds: the bound is less than 2^16.
+        let mut middle = [&[COVER][..], &(dots.len() as u16).to_be_bytes()].concat();
+        for Dot { writer, seq } in dots {
+            middle.extend({ writer.0 }.to_be_bytes());
+            middle.extend(seq.0.to_be_bytes());
+        }
+        Expiry { stamp: Stamp::at(self.time), at: self.review_at, is_lifted: self.is_weak }
+            .encode(&middle, leaf, element)
     }
-    Expiry { stamp: Stamp::at(time), at: review_at, is_lifted: false }.encode(&middle, leaf, element)
 }
 
 impl Form {
@@ -106,7 +123,8 @@ impl Form {
                     writer: WriterId(u128::from(number(&bytes[..8])) << 64 | u128::from(number(&bytes[8..16]))),
                     seq: Seq(number(&bytes[16..])),
                 };
-                Self::Cover(expiry.stamp.time(), dots.chunks(DOT_BYTES).map(dot).collect())
+                let dots = dots.chunks(DOT_BYTES).map(dot).collect();
+                Self::Cover(Cover { time: expiry.stamp.time(), review_at: expiry.at, is_weak: expiry.is_lifted, dots })
             }
             _ => Self::Statement(expiry, None),
         }
@@ -177,10 +195,11 @@ mod tests {
         ) {
             let (expiry, span) = (Expiry { stamp: Stamp(stamp), at, is_lifted }, Span { born, written });
             let dots: Vec<Dot> = dots.into_iter().map(|(id, seq)| Dot { writer: WriterId(id), seq: Seq(seq) }).collect();
+            let cover = Cover { time: born, review_at: at, is_weak: is_lifted, dots };
             for (payload, form) in [
                 (expiry.payload(DataType::OrSet, b"1"), Form::Statement(expiry, None)),
                 (expiry.payload_with(span, DataType::OrSet, b"1"), Form::Statement(expiry, Some(span))),
-                (cover(born, at, &dots, DataType::OrSet, b"1"), Form::Cover(born, dots)),
+                (cover.payload(DataType::OrSet, b"1"), Form::Cover(cover)),
             ] {
                 prop_assert!(check(&payload, |_| Ok(())).is_ok());
                 prop_assert_eq!(target_of(&payload), target(DataType::OrSet, b"1"));
