@@ -74,8 +74,6 @@ pub struct History {
 struct Total {
     cell: Cell,
     amount: i128,
-    /// How much this writer had counted there by then, less a constant.
-    counted: i128,
 }
 
 impl History {
@@ -105,15 +103,7 @@ impl History {
             if !write.drops.contains(dot) {
                 self.with_total.insert((write.writer, fact.cell.clone()));
             }
-            let own = write.drops.range(..*dot).filter(|former| former.writer == write.writer);
-            let former = own.filter_map(|former| self.totals.get(former)).rfind(|former| former.cell == fact.cell);
-            let counted = match former {
-                None => amount,
-                // Who takes off what was deleted counts nothing.
-                Some(former) if write.operations.is_empty() => former.counted,
-                Some(former) => former.counted + amount - former.amount,
-            };
-            self.totals.insert(*dot, Total { cell: fact.cell.clone(), amount, counted });
+            self.totals.insert(*dot, Total { cell: fact.cell.clone(), amount });
         }
     }
 
