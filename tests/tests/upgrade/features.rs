@@ -149,6 +149,38 @@ pub fn concurrent_retries(earlier: &Earlier) -> Result<()> {
     })
 }
 
+/// A TTL set before the upgrade is extended after it, while one replica is cut off until after the
+/// original deadline. That replica does not undo the extension.
+pub fn stale_replica(earlier: &Earlier) -> Result<()> {
+    play(async {
+        for ttl_ms in TTLS_MS {
+            let mut cluster = Cluster::new(earlier, config());
+            let old = cluster.start(Side::Earlier).await?;
+            let (new, stale) = (cluster.start(Side::Present).await?, cluster.start(Side::Present).await?);
+            cluster.check_members().await?;
+            let tenant = Tenant { name: "stale", deadline: system_now_ms() + ttl_ms };
+            let extended = async {
+                tenant.create(&old).await?;
+                cluster.settle().await?;
+                remove(&mut cluster, &[old]).await?;
+                cluster.settle().await?;
+                cluster.part(&[&new, &stale]);
+                tenant.update(&new).await
+            }
+            .await;
+            if system_now_ms() < tenant.deadline {
+                extended?;
+                let wait_ms = (tenant.deadline + GRACE_MS).saturating_sub(system_now_ms());
+                tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+                cluster.heal();
+                return compare(&cluster.settle().await?, &tenant.expected());
+            }
+            cluster.awake().iter().for_each(Replica::kill);
+        }
+        bail!("the steps before the deadline took longer than every TTL in {TTLS_MS:?} ms")
+    })
+}
+
 /// Both versions increment a counter with a sliding TTL until writers are folded, and again after
 /// the upgrade. No increment is lost, and a retry of a folded write does not count.
 pub fn folding(earlier: &Earlier) -> Result<()> {

@@ -65,6 +65,7 @@ fn trials(earlier: &Arc<Earlier>) -> Result<Vec<Trial>> {
                 features::ttls_and_retries(earlier, Plan::UpgradeAfterDeadline)
             }),
             trial("ttls_are_extended_after_a_rollback", |earlier| features::ttls_and_retries(earlier, Plan::RollBack)),
+            trial("a_stale_replica_does_not_undo_an_extension", features::stale_replica),
             trial("a_write_sent_to_both_versions_counts_once", features::concurrent_retries),
         ]
     } else {
