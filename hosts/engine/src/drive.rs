@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dayfly_driver::{Action, Backoff, Driver, Policy, Task, Watch, awaits_lease};
+use dayfly_driver::{Action, Backoff, Disclosure, Driver, Policy, Task, Watch, awaits_lease};
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -282,9 +282,10 @@ impl Drive {
         loop {
             self.carry_out().await?;
             self.tidy_if_due()?;
-            self.save_if_awaited()?;
             self.tell_watchers()?;
             self.begin_calls()?;
+            self.save_if_awaited()?;
+            self.watches.release();
             self.tell();
             if !self.driver.is_waking() && !self.driver.is_parting() {
                 self.answer_waiting();
@@ -587,11 +588,13 @@ impl Drive {
             return Ok(());
         }
         let confirm = if taken.is_some() { self.options.confirm } else { Confirm::Local };
-        let awaits_save = confirm == Confirm::Stored && is_written(&request, &response);
         if effects.started_anew {
             self.forget_former_life();
         }
-        let answer = if awaits_save { self.once_stored(answer) } else { answer };
+        let answer = match self.disclosure(&request, &response) {
+            Some(disclosure) => self.once_stored(answer, disclosure),
+            None => answer,
+        };
         let now = self.clock.now();
         match response.after.filter(|_| confirm != Confirm::Local) {
             None => drop(answer.send(response)),
@@ -601,6 +604,14 @@ impl Drive {
         self.driver.take(effects.into(), now);
         self.act();
         Ok(())
+    }
+
+    /// Why a response must wait for the next save, if it must.
+    fn disclosure(&self, request: &Request, response: &Response) -> Option<Disclosure> {
+        if self.options.confirm != Confirm::Stored {
+            return None;
+        }
+        Disclosure::of(&request.method, &request.path, response.status)
     }
 
     /// What the component tells of itself.
@@ -686,7 +697,27 @@ impl Drop for Obituary {
 fn unconfirmed(replica: &str, cause: &str) -> Response {
     let message =
         format!("{cause}; it is applied here and will be sent again: do not repeat it unless it may count twice");
-    let body = json!({ "error": { "code": "unconfirmed", "message": message } });
+    unavailable(replica, "unconfirmed", &message)
+}
+
+/// The error that replaces a response whose state could not be stored.
+fn not_stored(replica: &str, disclosure: Disclosure, reason: &str) -> Response {
+    match disclosure {
+        Disclosure::Acknowledgement => unconfirmed(replica, &format!("the write is not stored: {reason}")),
+        Disclosure::Observation => {
+            let message = format!(
+                "the response depends on writes that are not stored: {reason}; nothing was applied: send it again"
+            );
+            let mut response = unavailable(replica, "no_replica", &message);
+            response.headers.push(("retry-after".to_owned(), "1".to_owned()));
+            response
+        }
+    }
+}
+
+/// A 503 response in the format of the HTTP API.
+fn unavailable(replica: &str, code: &str, message: &str) -> Response {
+    let body = json!({ "error": { "code": code, "message": message } });
     Response {
         status: 503,
         headers: vec![
@@ -697,12 +728,6 @@ fn unconfirmed(replica: &str, cause: &str) -> Response {
         after: None,
         effects: nothing(),
     }
-}
-
-/// Whether this is a write that was accepted, even if it had nothing to change.
-fn is_written(request: &Request, response: &Response) -> bool {
-    let reads = matches!(&*request.method, "GET" | "HEAD" | "OPTIONS") || request.path == "/v1/read";
-    !reads && (200..300).contains(&response.status)
 }
 
 fn nothing() -> Effects {

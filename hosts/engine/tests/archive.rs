@@ -216,6 +216,58 @@ async fn a_write_that_changes_nothing_is_confirmed_only_once_what_it_relies_on_i
 }
 
 #[tokio::test]
+async fn a_trigger_write_is_stored_before_a_read_or_a_watch_reveals_it() {
+    for is_watched in [false, true] {
+        let store = Arc::new(Store::default());
+        let replica = start_with(&store, |options| options.save_every_ms = 0).await;
+        let watch = replica.watch_read(request("GET", VISITS, String::new()));
+        let mut watched = if is_watched { Some(watch.await.expect("it lives")) } else { None };
+        let trigger = json!({
+            "when": {"type": "gcounter", "key": "shown", "until": 1},
+            "write": [{"type": "gcounter", "key": "visits", "increment": 1}],
+        });
+        let defined = replica.invoke(request("PUT", "/v1/triggers/t", trigger.to_string())).await;
+        assert_eq!(defined.expect("it lives").status, 204);
+        assert_eq!(write(&replica, "/v1/data/gcounter/shown", json!({"increment": 1})).await, 200);
+        match &mut watched {
+            Some(watched) => while watched.next().await.expect("it lives").status != 200 {},
+            None => until("the trigger fires", async || visits(&replica).await == Some(1)).await,
+        }
+        // The value would not show a loss, since the successor would fire the trigger again. It
+        // would do that as another writer, so the state digest does.
+        let revealed = read(&replica, "/v1/status").await.expect("it lives")["root"].clone();
+        replica.kill();
+        let copy = Store::of(store.state().content.clone());
+        let successor = start(&copy).await;
+        assert_eq!(read(&successor, "/v1/status").await.expect("it lives")["root"], revealed, "{is_watched}");
+    }
+}
+
+#[tokio::test]
+async fn while_the_store_fails_no_read_or_watch_reveals_an_unstored_write() {
+    let store = Arc::new(Store::default());
+    let replica = start_with(&store, |options| options.save_every_ms = 0).await;
+    let get = || request("GET", VISITS, String::new());
+    assert_eq!(increment(&replica).await, 200);
+    let mut watched = replica.watch_read(get()).await.expect("it lives");
+    assert_eq!(watched.next().await.expect("it lives").status, 200);
+    store.state().is_down = true;
+    assert_eq!(visits(&replica).await, Some(1), "stored data is readable");
+
+    assert_eq!(increment(&replica).await, 503);
+    assert_eq!(read(&replica, VISITS).await.expect("it lives")["error"]["code"], "no_replica");
+    assert_eq!(watched.next().await.expect("it lives").status, 503);
+    let mut late = replica.watch_read(get()).await.expect("it lives");
+    assert_eq!(late.next().await.expect("it lives").status, 503);
+    assert!(read(&replica, "/v1/status").await.expect("it lives")["unstored"].is_string());
+
+    store.state().is_down = false;
+    while watched.next().await.expect("it lives").status != 200 {}
+    assert_eq!(stored_visits(&store).await, Some(2));
+    assert_eq!(visits(&replica).await, Some(2));
+}
+
+#[tokio::test]
 async fn a_replica_that_is_frozen_in_a_merge_for_longer_than_the_retention_loses_nothing() {
     let store = Arc::new(Store::default());
     for _ in 0..3 {

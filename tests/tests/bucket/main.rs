@@ -8,8 +8,8 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
-use dayfly_conformance::http::Answer;
+use anyhow::{Context, Result, ensure};
+use dayfly_conformance::http::{Answer, Request};
 use dayfly_tests::client::Client;
 use dayfly_tests::function::Function;
 use dayfly_tests::node::{Node, fresh_cluster};
@@ -68,6 +68,29 @@ fn functions_that_are_killed_lose_no_write_confirmed_as_stored() -> Result<()> {
 }
 
 #[test]
+fn a_function_stores_a_trigger_write_before_a_long_poll_reveals_it() -> Result<()> {
+    let garage = &Garage::start()?;
+    let cluster = fresh_cluster("bucket");
+    let settings = [("DAYFLY_CONFIRM", "stored"), ("DAYFLY_LINGER", "30"), ("DAYFLY_FILL_SECONDS", "0")];
+    let function = function(garage, &cluster, &settings)?;
+    let trigger = json!({
+        "when": {"type": "gcounter", "key": "shown", "until": 1},
+        "write": [{"type": "gcounter", "key": "visits", "increment": 1}],
+    });
+    let request = |method: &str, path: &str| Request { method: method.into(), path: path.into(), ..Request::default() };
+    expect(&function.ask(&Request { body: trigger.to_string().into(), ..request("PUT", "/v1/triggers/t") })?, 204, "")?;
+    expect(&function.post("/v1/data/gcounter/shown", &json!({"increment": 1}))?, 200, "")?;
+    let headers = vec![("prefer".to_owned(), "wait=20".to_owned())];
+    let read = function.ask(&Request { query: "until=1".into(), headers, ..request("GET", VISITS) })?;
+    function.kill()?;
+    expect(&read, 200, "\"value\":1")?;
+    // The value would not show a loss, since the trigger would fire again. The session token does.
+    let after = [("dayfly-after".to_owned(), read.header("dayfly-context").context("no session token")?.into())];
+    let successor = up(garage, &["--cluster", &cluster])?;
+    expect(&Client::new(successor.url())?.send("GET", VISITS, &after, b"")?, 200, "\"value\":1")
+}
+
+#[test]
 fn a_function_stores_before_it_is_frozen_and_does_not_start_without_its_bucket() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");
@@ -83,18 +106,21 @@ fn a_function_stores_before_it_is_frozen_and_does_not_start_without_its_bucket()
 }
 
 #[test]
-fn a_store_that_hangs_holds_up_nobody_and_catches_up() -> Result<()> {
+fn a_store_that_hangs_hides_unstored_writes_and_catches_up() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = up(garage, &["--confirm", "stored", "--replicas", "1", "--save-seconds", "1"])?;
     let mut client = Client::new(cluster.url())?;
     count(cluster.url(), 1)?;
+    let stored_root = root(&cluster)?;
     garage.signal("-STOP")?;
+    expect_visits(&cluster, 1)?;
     let began = Instant::now();
     thread::scope(|scope| {
         let newcomer = scope.spawn(|| refuses(&mut program(garage)?, 1, "does not answer in time"));
         let writer = scope.spawn(|| expect(&increment(cluster.url())?, 503, "the write is not stored"));
-        await_that("the write is applied", || Ok(expect_visits(&cluster, 2).is_ok()))?;
-        ensure!(!writer.is_finished(), "the read waited for the store");
+        await_that("the write is applied", || Ok(root(&cluster)? != stored_root))?;
+        ensure!(!writer.is_finished(), "the status waited for the store");
+        expect(&Client::new(cluster.url())?.get(VISITS)?, 503, "writes that are not stored")?;
         [newcomer, writer].into_iter().try_for_each(|it| it.join().expect("it does not panic"))
     })?;
     ensure!(began.elapsed() < Duration::from_secs(30), "they waited for {:?}", began.elapsed());
@@ -206,6 +232,11 @@ fn increment(url: &str) -> Result<Answer> {
 
 fn count(url: &str, times: u64) -> Result<()> {
     (0..times).try_for_each(|_| expect(&increment(url)?, 200, ""))
+}
+
+/// The state digest of a cluster of one replica.
+fn root(cluster: &Process) -> Result<Value> {
+    Ok(Client::new(cluster.url())?.get("/v1/status")?.json()?["root"].take())
 }
 
 fn expect_visits(cluster: &Process, visits: u64) -> Result<()> {

@@ -2,8 +2,11 @@
 
 use tokio::task::JoinSet;
 
+use super::stored::SaveOutcome;
 use super::{Drive, End};
 use crate::calls::CallReply;
+use crate::checkpoint::VaultError;
+use crate::options::Confirm;
 
 /// A call's id, and what came of it.
 pub(super) type Called = (u64, Result<CallReply, String>);
@@ -26,7 +29,13 @@ impl Drive {
         let Some(post) = self.options.calls.as_ref().map(|calls| calls.post) else { return Ok(()) };
         if self.driver.is_awake() && !self.driver.is_quiet() {
             for call in self.instance.take_calls()? {
-                self.calls.spawn_blocking(move || (call.id, post(&call)));
+                // Like a response, the call reveals the write that made the trigger fire.
+                let stored = (self.options.confirm == Confirm::Stored).then(|| self.request_save());
+                self.calls.spawn_blocking(move || match stored.map(SaveOutcome::blocking_recv) {
+                    None | Some(Ok(Ok(()))) => (call.id, post(&call)),
+                    Some(Ok(Err(VaultError(reason)))) => (call.id, Err(format!("the state is not stored: {reason}"))),
+                    Some(Err(_)) => (call.id, Err("the replica has stopped".to_owned())),
+                });
             }
         }
         self.driver.calling(!self.calls.is_empty());

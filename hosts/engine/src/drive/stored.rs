@@ -4,11 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dayfly_driver::Disclosure;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{Drive, End, unconfirmed};
+use super::{Drive, End, not_stored};
 use crate::broker::BoxFuture;
 use crate::checkpoint::{Vault, VaultError};
 use crate::contract::{Part, Request, Response, Saved};
@@ -19,6 +20,9 @@ pub(super) type Saving = BoxFuture<'static, (u64, Result<(), VaultError>)>;
 
 /// A save that has not begun.
 pub(super) type Work = BoxFuture<'static, Result<(), VaultError>>;
+
+/// The outcome of a save. The channel closes if the replica stops or drops its state before that.
+pub(super) type SaveOutcome = oneshot::Receiver<Result<(), VaultError>>;
 
 /// How often the component is called while stored state is loaded, so that it can tell its peers that it still is.
 pub(super) const LOADING_CALLS: Duration = Duration::from_millis(300);
@@ -134,24 +138,34 @@ impl Drive {
         if self.storing.waiting.is_empty() { Ok(()) } else { self.save_ahead() }
     }
 
-    /// Gives a way to a client on which an answer of success waits for the next save. That has the whole state, and so also what a write
-    /// relies on that changed nothing.
-    pub(super) fn once_stored(&mut self, client: oneshot::Sender<Response>) -> oneshot::Sender<Response> {
-        let ((answer, answered), (waiting, stored)) = (oneshot::channel::<Response>(), oneshot::channel());
+    /// Requests a save of the present state. It costs no I/O if that state is stored already.
+    pub(super) fn request_save(&mut self) -> SaveOutcome {
+        let (waiting, outcome) = oneshot::channel();
         self.storing.waiting.push(waiting);
+        outcome
+    }
+
+    /// Returns a channel that forwards a response to `client` once the present state is stored.
+    pub(super) fn once_stored(
+        &mut self,
+        client: oneshot::Sender<Response>,
+        disclosure: Disclosure,
+    ) -> oneshot::Sender<Response> {
+        let ((answer, answered), stored) = (oneshot::channel::<Response>(), self.request_save());
         let until = Instant::now() + Duration::from_millis(self.options.confirm_ms);
         let (name, objects) = (self.attachment.name.clone(), self.options.objects.clone());
         tokio::spawn(async move {
             let Ok(response) = answered.await else { return };
-            let unstored = |reason: &str| unconfirmed(&name, &format!("the write is not stored: {reason}"));
-            let response = match timeout_at(until, stored).await {
-                Ok(Ok(Ok(()))) => response,
-                Ok(Ok(Err(VaultError(reason)))) => unstored(&reason),
+            let error = |reason: &str| not_stored(&name, disclosure, reason);
+            let response = match (timeout_at(until, stored).await, disclosure) {
+                (Ok(Ok(Ok(()))), _) => response,
+                (Ok(Ok(Err(VaultError(reason)))), _) => error(&reason),
                 // The replica has ended, or started anew: the write is in doubt.
-                Ok(Err(_)) => return,
-                Err(_) => match objects.and_then(|objects| objects.outage()) {
-                    Some(VaultError(reason)) => unstored(&reason),
-                    None => unstored("the store did not answer in time"),
+                (Ok(Err(_)), Disclosure::Acknowledgement) => return,
+                (Ok(Err(_)), Disclosure::Observation) => error("the replica has stopped"),
+                (Err(_), _) => match objects.and_then(|objects| objects.outage()) {
+                    Some(VaultError(reason)) => error(&reason),
+                    None => error("the store did not answer in time"),
                 },
             };
             drop(client.send(response));

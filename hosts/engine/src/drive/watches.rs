@@ -4,14 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dayfly_driver::Disclosure;
 use dayfly_events::tag_of;
+use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Drive, End, nothing};
+use super::stored::SaveOutcome;
+use super::{Drive, End, not_stored, nothing};
+use crate::checkpoint::VaultError;
 use crate::contract::{Request, Response};
 use crate::instance::Instance;
 use crate::lost::Lost;
+use crate::options::Confirm;
 
 /// How often reads are asked again of a component that does not tell which have changed; and how often it is asked otherwise, since
 /// members come and go by time.
@@ -20,17 +25,19 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How long an answer stands at least, for each client that gets it: so however fast a value changes, most of the time is left to
 /// other requests.
 const PACE: Duration = Duration::from_micros(30);
+/// How long a watch waits before it is evaluated again, after its response could not be stored.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The answers to a read, as they change.
 #[derive(Debug)]
-pub struct Watched(watch::Receiver<Arc<Response>>);
+pub struct Watched(watch::Receiver<Option<Arc<Response>>>);
 
 impl Watched {
     /// The latest answer, once there is one that was not given yet; the first time at once. Answers that came and went meanwhile are
     /// left out. `None`: the replica was frozen or has ended, so another may know more.
     pub async fn next(&mut self) -> Option<Arc<Response>> {
         self.0.changed().await.ok()?;
-        Some(Arc::clone(&self.0.borrow_and_update()))
+        self.0.borrow_and_update().clone()
     }
 }
 
@@ -39,11 +46,44 @@ struct Read {
     request: Request,
     /// The component's number for it.
     watch: u64,
-    answers: watch::Sender<Arc<Response>>,
+    /// The last published response. No client is notified before there is one.
+    answers: watch::Sender<Option<Arc<Response>>>,
+    /// The next response, while it waits for a save. The read is not evaluated again meanwhile.
+    held: Option<Held>,
     /// The answer may be another.
     is_due: bool,
     /// It is not asked again before.
     stands_until: Instant,
+}
+
+/// A response that must not be published before the state that it shows is stored.
+struct Held {
+    response: Response,
+    stored: SaveOutcome,
+    replica: String,
+}
+
+impl Read {
+    /// Whether it is to be evaluated again, once `stands_until` has passed.
+    fn is_stale(&self) -> bool {
+        self.is_due && self.held.is_none()
+    }
+
+    /// Publishes the held response if its save has succeeded, or an error if that has failed.
+    fn release(&mut self) {
+        let Some(held) = &mut self.held else { return };
+        let outcome = match held.stored.try_recv() {
+            Err(TryRecvError::Empty) => return,
+            Err(TryRecvError::Closed) => Err(VaultError("the replica dropped its state".to_owned())),
+            Ok(outcome) => outcome,
+        };
+        let Some(Held { mut response, replica, .. }) = self.held.take() else { return };
+        if let Err(VaultError(reason)) = outcome {
+            response = not_stored(&replica, Disclosure::Observation, &reason);
+            (self.is_due, self.stands_until) = (true, Instant::now() + RETRY_AFTER);
+        }
+        self.answers.send_replace(Some(Arc::new(response)));
+    }
 }
 
 #[derive(Default)]
@@ -64,9 +104,14 @@ impl Watches {
         self.reads.clear();
     }
 
+    /// Publishes the held responses whose saves have finished.
+    pub(super) fn release(&mut self) {
+        self.reads.values_mut().for_each(Read::release);
+    }
+
     /// When to look again, whatever happens until then.
     pub(super) fn due(&self) -> Option<Instant> {
-        let paced = self.reads.values().filter(|read| read.is_due).map(|read| read.stands_until);
+        let paced = self.reads.values().filter(|read| read.is_stale()).map(|read| read.stands_until);
         let look = self.looked_at.filter(|_| !self.reads.is_empty()).map(|at| at + LOOK_EVERY);
         paced.chain(look).min()
     }
@@ -85,20 +130,29 @@ impl Drive {
     /// Watches a read for one more client.
     pub(super) fn watch(&mut self, request: Request) -> Result<Watched, End> {
         let key = key(&request);
-        if let Some(read) = self.watches.reads.get(&key) {
-            let mut answers = read.answers.subscribe();
-            answers.mark_changed();
-            return Ok(Watched(answers));
+        let (mut answers, may_be_stale) = match self.watches.reads.get_mut(&key) {
+            Some(read) => {
+                read.release();
+                // This client may have seen a newer state while the published response was held.
+                (read.answers.subscribe(), self.options.confirm == Confirm::Stored && read.held.is_none())
+            }
+            None => {
+                // Before it is asked, so that no change falls between.
+                let watch = self.instance.watch(&request)?.unwrap_or_default();
+                let (answers, first) = watch::channel(None);
+                let read = Read { request, watch, answers, held: None, is_due: false, stands_until: Instant::now() };
+                self.watches.reads.insert(key.clone(), read);
+                self.watches.looked_at.get_or_insert_with(Instant::now);
+                (first, true)
+            }
+        };
+        if may_be_stale {
+            self.evaluate(&key, Instant::now())?;
         }
-        // Before it is asked, so that no change falls between.
-        let watch = self.instance.watch(&request)?.unwrap_or_default();
-        let response = self.look(&request)?;
-        let (answers, mut first) = watch::channel(Arc::new(response));
-        first.mark_changed();
-        let read = Read { request, watch, answers, is_due: false, stands_until: Instant::now() };
-        self.watches.reads.insert(key, read);
-        self.watches.looked_at.get_or_insert_with(Instant::now);
-        Ok(Watched(first))
+        if self.watches.reads.get(&key).is_some_and(|read| read.held.is_none()) {
+            answers.mark_changed();
+        }
+        Ok(Watched(answers))
     }
 
     /// Gives those who wait the answers that have changed.
@@ -121,25 +175,38 @@ impl Drive {
             }
             None => {}
         }
-        let due = |(_, read): &(&String, &Read)| read.is_due && read.stands_until <= now;
+        let due = |(_, read): &(&String, &Read)| read.is_stale() && read.stands_until <= now;
         let due: Vec<String> = self.watches.reads.iter().filter(due).map(|(key, _)| key.clone()).collect();
         for key in due {
             let Some(read) = self.watches.reads.get(&key) else { continue };
-            let clients = read.answers.receiver_count();
-            if clients == 0 {
+            if read.answers.receiver_count() == 0 {
                 let watch = read.watch;
                 self.watches.reads.remove(&key);
                 self.instance.unwatch(watch)?;
                 continue;
             }
-            let request = read.request.clone();
-            let response = self.look(&request)?;
-            let Some(read) = self.watches.reads.get_mut(&key) else { continue };
-            read.is_due = false;
-            if !is_same(&read.answers.borrow(), &response) {
-                read.stands_until = now + PACE * u32::try_from(clients).unwrap_or(u32::MAX);
-                read.answers.send_replace(Arc::new(response));
-            }
+            self.evaluate(&key, now)?;
+        }
+        Ok(())
+    }
+
+    /// Evaluates a watched read. A changed response is published, or held until it is stored.
+    fn evaluate(&mut self, key: &str, now: Instant) -> Result<(), End> {
+        let Some(request) = self.watches.reads.get(key).map(|read| read.request.clone()) else { return Ok(()) };
+        let response = self.look(&request)?;
+        let Some(read) = self.watches.reads.get_mut(key) else { return Ok(()) };
+        read.is_due = false;
+        if read.answers.borrow().as_ref().is_some_and(|published| is_same(published, &response)) {
+            return Ok(());
+        }
+        if read.answers.borrow().is_some() {
+            read.stands_until = now + PACE * u32::try_from(read.answers.receiver_count()).unwrap_or(u32::MAX);
+        }
+        let stored = self.disclosure(&request, &response).map(|_| self.request_save());
+        let Some(read) = self.watches.reads.get_mut(key) else { return Ok(()) };
+        match stored {
+            Some(stored) => read.held = Some(Held { response, stored, replica: self.attachment.name.clone() }),
+            None => drop(read.answers.send_replace(Some(Arc::new(response)))),
         }
         Ok(())
     }
