@@ -244,6 +244,9 @@ fn refuses(step: &Step) -> Option<&'static str> {
             return Some("a server may refuse a large body before it has read it, and clients then lose the answer");
         }
         Step::Ask(ask) if ask.status == 503 => return Some("a client does not bring about that nobody can serve it"),
+        Step::Ask(ask) if expects_exact_session_token(ask) => {
+            return Some("writes of other clients advance the session token");
+        }
         Step::Ask(ask) if tells_of_itself(ask) => {
             return Some("what a replica tells of itself depends on what else it serves");
         }
@@ -267,6 +270,12 @@ fn refuses(step: &Step) -> Option<&'static str> {
 
 fn has_header(ask: &Ask, is_such: fn(&[u8]) -> bool) -> bool {
     ask.headers.values().any(|value| value.bytes(&Variables::new()).is_ok_and(|value| is_such(&value)))
+}
+
+/// Whether a step compares the response's session token, instead of only requiring one.
+fn expects_exact_session_token(ask: &Ask) -> bool {
+    let is_wildcard = |expected: &Text| expected.string(&Variables::new()).is_ok_and(|text| text == "*");
+    ask.shows.get("dayfly-context").is_some_and(|expected| !is_wildcard(expected))
 }
 
 fn has_large_body(ask: &Ask) -> bool {
