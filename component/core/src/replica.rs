@@ -417,7 +417,8 @@ impl Replica {
             return;
         }
         self.incarnation = turn.now.0.max(self.incarnation + 1);
-        let asleep = std::mem::take(&mut self.store);
+        // Not `Store::default()`, whose first changes no checkpoint would include.
+        let asleep = std::mem::replace(&mut self.store, Store::new());
         self.collector = Collector::default();
         self.advance_time(turn.now);
         if !self.watches.is_empty() {

@@ -1,0 +1,200 @@
+//! The deltas of the journal add up to the state, whatever has changed it.
+
+#[expect(dead_code, reason = "shared with tests that use all of it")]
+mod life;
+
+use std::collections::VecDeque;
+
+use dayfly_core::chunk::Chunk;
+use dayfly_core::config::Config;
+use dayfly_core::effect::{Effects, Part, Receipt, Route, Verdict};
+use dayfly_core::http::Request;
+use dayfly_core::replica::Replica;
+use dayfly_core::store::Store;
+use dayfly_core::time::Timestamp;
+use life::{BEGIN, CLUSTER, Life, draw};
+use serde_json::{Value, json};
+
+const NAMES: [&str; 2] = ["a", "b"];
+const STEP_MS: u64 = 50;
+
+#[test]
+fn deltas_cover_requests_peers_triggers_leases_and_folding() {
+    let mut totals = [0; 4];
+    for seed in 0..4 {
+        let mut pair = Pair::new(seed);
+        while pair.now < 40_000 {
+            pair.step();
+        }
+        for life in &mut pair.lives {
+            let status: Value =
+                serde_json::from_slice(&life.ask(pair.now, "GET", "/v1/status", "").body).expect("it is JSON");
+            let counts = ["/triggers/fired", "/leases/granted", "/folding/folded", "/repair/received_bytes"];
+            for (total, pointer) in totals.iter_mut().zip(counts) {
+                *total += status.pointer(pointer).and_then(Value::as_u64).expect("the status has this count");
+            }
+        }
+    }
+    assert!(!totals.contains(&0), "a kind of change did not occur: {totals:?}");
+}
+
+#[test]
+fn a_delta_holds_only_what_changed_since_the_reset_and_a_large_change_needs_a_checkpoint() {
+    let mut life = Life::start("a", 32, 1);
+    let set = |life: &mut Life, key: usize, bytes: usize| {
+        let body = json!({"set": "x".repeat(bytes)}).to_string();
+        assert_eq!(life.ask(1, "POST", &format!("/v1/data/lwwregister/{key}"), &body).status, 200);
+    };
+    set(&mut life, 0, 50_000);
+    life.replica.reset_journal();
+    assert_eq!(life.replica.take_journal(), Some(Vec::new()));
+
+    set(&mut life, 1, 10);
+    let delta = life.replica.take_journal().expect("it is small");
+    assert!(matches!(&delta[..], [part] if part.chunk.len() < 100), "{delta:?}");
+
+    (2..10).for_each(|key| set(&mut life, key, 50_000));
+    assert_eq!(life.replica.take_journal(), None);
+    assert_eq!(life.replica.take_journal(), Some(Vec::new()));
+}
+
+#[test]
+fn the_first_write_after_a_freeze_beyond_the_retention_is_in_the_checkpoint_and_the_journal() {
+    let mut life = Life::start("a", 32, 1);
+    let increment = |life: &mut Life, at| life.ask(at, "POST", "/v1/data/gcounter/n", r#"{"increment":1}"#);
+    for _ in 0..3 {
+        increment(&mut life, 1);
+        life.replica.take_journal();
+    }
+    assert!(increment(&mut life, 2 + Config::usual(CLUSTER).retention_ms).effects.started_anew);
+    for parts in [life.replica.save(0).parts, life.replica.take_journal().expect("it is small")] {
+        let mut stored = Store::new();
+        join(&mut stored, &parts);
+        assert_eq!(stored.root(), life.replica.store().root());
+    }
+}
+
+/// Two replicas under random requests, on a broker that loses some frames.
+struct Pair {
+    lives: [Life; 2],
+    inboxes: [VecDeque<Vec<u8>>; 2],
+    /// The join of each replica's deltas.
+    stored: [Store; 2],
+    /// A decrement that each replica is getting a lease for.
+    parked: [Option<Request>; 2],
+    rng: u64,
+    now: u64,
+}
+
+impl Pair {
+    fn new(seed: u64) -> Self {
+        let config = Config { bootstrap_ms: 0, retention_ms: 4_000, skew_ms: 100, ..Config::usual(CLUSTER) };
+        let lives = [0, 1].map(|index| Life::with(NAMES[index], config.clone(), 2 * seed + index as u64));
+        let stored = [Store::new(), Store::new()];
+        let mut pair = Self { lives, inboxes: Default::default(), stored, parked: [None, None], rng: seed, now: 0 };
+        for index in 0..2 {
+            let effects = pair.lives[index].call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 60_000), turn));
+            pair.publish(index, effects);
+        }
+        pair
+    }
+
+    fn step(&mut self) {
+        self.now += STEP_MS;
+        for index in 0..2 {
+            let bodies = Vec::from(std::mem::take(&mut self.inboxes[index]));
+            let effects = self.lives[index].call(self.now, |replica, turn| replica.receive(&bodies, turn));
+            self.publish(index, effects);
+            let effects = self.lives[index].call(self.now, Replica::tick);
+            self.publish(index, effects);
+            // Replicas fold only while they agree, so requests pause.
+            if self.now % 10_000 < 3_000 {
+                self.invoke(index);
+            }
+            if self.below(2) == 0 {
+                self.check(index);
+            }
+        }
+    }
+
+    fn invoke(&mut self, index: usize) {
+        let mut request = self.parked[index].take().unwrap_or_else(|| self.random_request());
+        let response = self.lives[index].call(self.now, |replica, turn| replica.invoke(&request, turn));
+        if let Some(lease) = response.headers.iter().find(|(name, _)| name == "dayfly-lease") {
+            request.headers = vec![lease.clone()];
+            self.parked[index] = Some(request);
+        }
+        self.publish(index, response.effects);
+    }
+
+    fn random_request(&mut self) -> Request {
+        let number = self.below(5);
+        let trigger = json!({
+            "when": {"type": "pncounter", "key": "n", "until": 1},
+            "write": [{"type": "orset", "key": "s", "remove": [number]}],
+        });
+        let (method, path, body) = match self.below(12) {
+            0..3 => ("POST", "data/pncounter/n".to_owned(), json!({"increment": 1})),
+            3 => ("DELETE", "data/pncounter/n".to_owned(), Value::Null),
+            4 => ("POST", "data/orset/s".to_owned(), json!({"add": [number]})),
+            5 => ("POST", "data/orset/s".to_owned(), json!({"add": [number], "expires_in": 1})),
+            6 => ("POST", "data/orset/s".to_owned(), json!({"remove": [number]})),
+            7 => ("POST", "data/lwwregister/r".to_owned(), json!({"set": number})),
+            8 => ("POST", "data/bcounter/b".to_owned(), json!({"increment": 2})),
+            9 => ("POST", "data/bcounter/b".to_owned(), json!({"decrement": 1})),
+            10 => ("PUT", format!("triggers/t{}", self.now), trigger),
+            _ => ("POST", "data/gcounter/retried".to_owned(), json!({"increment": 1})),
+        };
+        // Both replicas use the same key for a while, as a client that retries does.
+        let key = path.ends_with("retried").then(|| ("idempotency-key".to_owned(), (self.now / 500).to_string()));
+        Request {
+            method: method.to_owned(),
+            path: format!("/v1/{path}"),
+            headers: key.into_iter().collect(),
+            body: if body.is_null() { Vec::new() } else { body.to_string().into_bytes() },
+            ..Request::default()
+        }
+    }
+
+    /// Delivers and confirms frames, until the confirmations produce no more.
+    fn publish(&mut self, sender: usize, mut effects: Effects) {
+        while !effects.frames.is_empty() {
+            let mut receipts = Vec::new();
+            for frame in effects.frames {
+                for (index, name) in NAMES.into_iter().enumerate() {
+                    let is_addressed = match &frame.route {
+                        Route::Everyone => true,
+                        Route::One(receiver) => receiver == name,
+                        Route::Anyone | Route::Combiner | Route::Log => index == 0,
+                    };
+                    if is_addressed && (index == sender || self.below(40) > 0) {
+                        self.inboxes[index].push_back(frame.body.clone());
+                    }
+                }
+                receipts.push(Receipt { id: frame.id, verdict: Verdict::Confirmed });
+            }
+            effects = self.lives[sender].call(self.now, |replica, turn| replica.settle(&receipts, turn));
+        }
+    }
+
+    /// The deltas so far have the same dots and entries as the replica, for each writer that it has
+    /// not forgotten.
+    fn check(&mut self, index: usize) {
+        let (replica, stored) = (&mut self.lives[index].replica, &mut self.stored[index]);
+        join(stored, &replica.take_journal().expect("it is small"));
+        for (writer, seen) in replica.store().context() {
+            assert_eq!(stored.seen(writer), Some(seen), "at {} ms", self.now);
+            assert!(stored.live(writer).eq(replica.store().live(writer)), "at {} ms", self.now);
+        }
+    }
+
+    fn below(&mut self, bound: u64) -> u64 {
+        draw(&mut self.rng) % bound
+    }
+}
+
+fn join(store: &mut Store, delta: &[Part]) {
+    for part in delta {
+        store.join(&Chunk::decode(&part.chunk).expect("a part is a chunk"));
+    }
+}
