@@ -47,6 +47,11 @@ impl Clocks {
         self.seen.retain(|name, (_, at)| is_there(name) && now.since_ms(*at) < 2 * SAMPLE_MS);
     }
 
+    /// How many clocks have been measured.
+    pub(crate) fn len(&self) -> usize {
+        self.seen.len()
+    }
+
     /// A replica whose offset was found to be greater than this, no longer ago than that.
     pub fn lately_off(&self, by_ms: u64, now: Timestamp) -> Option<&str> {
         self.off_by_more_than(by_ms).map(|(name, _)| name).find(|name| now.since_ms(self.seen[*name].1) < by_ms)

@@ -27,7 +27,9 @@ impl Replica {
         }
         off.sort_unstable_by_key(|(_, ahead_ms)| *ahead_ms);
         let is_off = |name: &str| off.iter().any(|(known, _)| *known == name);
-        let agree = 1 + self.members.awake_peers(&self.name, now).filter(|(name, _)| !is_off(name)).count();
+        // Measured clocks count too, or a replica that is cut off would believe a single bad sample.
+        let awake = self.members.awake_peers(&self.name, now).filter(|(name, _)| !is_off(name)).count();
+        let agree = 1 + awake.max(self.clocks.len() - off.len());
         let behind = off.iter().take_while(|(_, ahead_ms)| *ahead_ms < 0).count();
         let middle = (off.len() + agree - 1) / 2;
         if middle < behind { off[middle].1.unsigned_abs() } else { 0 }

@@ -10,8 +10,9 @@
 //! 1. the latest cover that names it and was made by a write to the item;
 //! 2. its generation, if it is a counter's total in a generation cell;
 //! 3. the next statement of its own writer, since a write to an expiring item ends with one;
-//! 4. a statement in an older member format, if it is a total from before the upgrade;
-//! 5. the earliest weak cover that names it.
+//! 4. a statement in an older member format, if it is a total from before the upgrade.
+//!
+//! A weak cover, which a replica adds on its own, replaces the last three if its lifetime is earlier.
 //!
 //! Any other entry was written without knowledge of a TTL, and does not expire.
 
@@ -135,8 +136,8 @@ impl Store {
     fn statement(&self, cell: &Cell, entry: EntryRef, expiry: Expiry, span: Option<Span>) -> Statement {
         let dot = self.dot(entry);
         let claims = (cell.leaf == DataType::IVar).then(|| self.find(cell)).flatten().into_iter();
-        let claims = claims.flat_map(|found| self.entries(found)).filter(|claim| precedes(self.dot(*claim), dot));
-        let claim = claims.last().map(|claim| Stamp::of_payload(self.payload(claim)));
+        let mut claims = claims.flat_map(|found| self.entries(found)).filter(|claim| precedes(self.dot(*claim), dot));
+        let claim = claims.next_back().map(|claim| Stamp::of_payload(self.payload(claim)));
         // Older formats have one lifetime per item. A bootstrapping replica of format 6 also writes
         // plain statements, and its write must not revive what has expired before.
         let written = expiry.stamp.time().min(Timestamp(expiry.at.0.saturating_sub(1)));
@@ -214,7 +215,7 @@ impl Item<'_> {
             Piece::Generation(born) => self.lifetime_at(Timestamp(born)),
             Piece::Entry(_) => self.lifetime_by_statement(dot),
         };
-        covered(false).or_else(own).or_else(|| covered(true))
+        covered(false).or_else(|| own().into_iter().chain(covered(true)).min_by_key(|lifetime| lifetime.span.born))
     }
 
     fn lifetime_by_statement(&self, dot: Dot) -> Option<&Lifetime> {

@@ -32,6 +32,8 @@ pub struct Write<'s> {
     observed: Option<&'s Observed>,
     /// What it has done to counters.
     counts: Vec<Count>,
+    /// Whether some value needed no entry, because it or a better one was already there.
+    pub has_skipped: bool,
 }
 
 /// A counter whose writer has a new total.
@@ -71,6 +73,7 @@ impl<'s> Write<'s> {
             limit_bytes,
             observed: None,
             counts: Vec::new(),
+            has_skipped: false,
         }
     }
 

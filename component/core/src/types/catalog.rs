@@ -49,6 +49,7 @@ pub fn write(
     stamp: Stamp,
 ) -> Result<(), Refusal> {
     if body.is_some() && read(write.store(), catalog, name) == body {
+        write.has_skipped = true;
         return Ok(());
     }
     let cell = catalog.cell(name);

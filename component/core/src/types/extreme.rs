@@ -27,6 +27,7 @@ pub fn set(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool) -> Res
         }
     }
     if !unbeaten.is_empty() {
+        write.has_skipped = true;
         return Ok(());
     }
     beaten.into_iter().for_each(|entry| write.drop_entry(entry));

@@ -31,6 +31,7 @@ pub fn apply(
             let one = std::slice::from_ref(element);
             let is_add = matches!(operation, Operation::Add(_));
             if is_add && set::is_finally_removed(write.store(), cell, element) {
+                write.has_skipped = true;
                 return Ok(());
             }
             expiry::write_item(write, (cell, element.as_bytes()), ttl, stamp, |write, cell| match is_add {

@@ -63,6 +63,11 @@ impl Attempt {
         store.entries_within(record.writer, self.first_seq(), record.seq.0).filter(move |it| store.dot(*it) != record)
     }
 
+    /// Whether it has made an entry for each value in the request, as far as its record shows.
+    fn has_written_all(&self, other: &Self) -> bool {
+        (self.record.writer.has_generations() && !self.effect.has_skipped()) || self.effect.0 >= other.effect.0
+    }
+
     /// Whether it arrived after its writer was folded, so that no sum includes it.
     fn is_late(&self, store: &Store) -> bool {
         store.ledger().tails.of(self.record.writer).is_some_and(|last| last < self.record.seq.0)
@@ -161,8 +166,11 @@ impl Retried {
                 let leaf = item.0.leaf;
                 let has_lost_it = |(number, other): (usize, &Attempt)| {
                     // An earlier attempt that found the value in place says nothing about this one.
-                    let has_written = number > index || !may_skip(leaf) || other.effect.0 >= attempt.effect.0;
-                    has_written && !live[number].contains(item) && !self.was_reordered(store, other, item)
+                    let has_written = number > index || !may_skip(leaf) || other.has_written_all(attempt);
+                    // A retry that has overwritten nothing cannot have taken another request's place.
+                    let may_be_swapped = number > index || attempt.effect.overwritten().next().is_some();
+                    let is_swapped = may_be_swapped && self.was_reordered(store, other, item);
+                    has_written && !live[number].contains(item) && !is_swapped
                 };
                 let is_value = (item.0.has_value() && !leaf.is_counter()) || leaf == DataType::Catalog;
                 if is_value && self.0.iter().enumerate().any(has_lost_it) {

@@ -113,7 +113,10 @@ impl Scenario<'_> {
     pub fn violate_item(&mut self, rule: Rule, index: usize, problem: &str) {
         let item = &mut self.items[index];
         // The attempts of an increment may count for a second after they have met (Retries 3).
-        let may_be_temporary = matches!(rule, Rule::RemovalCoversRetries | Rule::CountsOnce)
+        // The rule that a bounded counter breaks is only a guess.
+        let is_excess = matches!(rule, Rule::RemovalCoversRetries | Rule::CountsOnce)
+            || (item.address.leaf == DataType::BCounter && rule != Rule::NeverOversold);
+        let may_be_temporary = is_excess
             && is_counter(item.address.leaf)
             && item.settled != item.all()
             && item.events.iter().any(|event| event.attempts.len() > 1);

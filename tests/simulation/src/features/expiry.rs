@@ -53,6 +53,12 @@ impl Judge<'_> {
             || self.event(write).seen.must.has(event)
     }
 
+    /// Whether a shorter TTL may have run out before any replica had it together with `ttl` (rule 4).
+    fn may_expire_unnoticed(&self, shorter: usize, ttl: usize) -> bool {
+        let event = self.event(shorter);
+        self.item.deadline(shorter) < self.item.deadline(ttl) && !event.seen.must.has(ttl) && !event.met.has(ttl)
+    }
+
     /// Whether the claim to an `ivar` may have expired with an earlier one before `later` was made.
     fn may_have_lost_claim(&self, claim: usize, later: usize) -> bool {
         self.item.address.leaf == DataType::IVar
@@ -65,6 +71,7 @@ impl Judge<'_> {
             self.overlaps(other, ttl)
                 && self.outranks(other, ttl)
                 && !self.may_have_lost_claim(other, ttl)
+                && !self.may_expire_unnoticed(other, ttl)
                 && self.attempts(other).all(|other| {
                     let is_under_other = other == write || self.event(write).seen.must.has(other);
                     self.known.must.has(other)

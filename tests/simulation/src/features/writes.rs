@@ -355,6 +355,10 @@ impl Scenario<'_> {
             unexpired.may = seen.may - fates.expired;
             unexpired.must =
                 (seen.must & unexpired.may).filter(|it| judge.attempts(it).all(|it| !judge.may_be_expired(it)));
+            if observation.is_some() {
+                // A read has not observed what was already removed.
+                unexpired.must = unexpired.must.filter(|it| judge.attempts(it).all(|it| !judge.may_be_removed(it)));
+            }
             let may_be_redundant = operation.value.is_some_and(|value| {
                 (fates.possible - item.attempts_of(request)).any(|other| match item.address.leaf {
                     DataType::GSet | DataType::TwoPSet => judge.value(other) <= value,

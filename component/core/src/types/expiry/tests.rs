@@ -218,7 +218,9 @@ fn a_first_ttl_covers_the_totals_of_other_writers_and_concurrent_ones() {
     write.commit();
     set_clocks([&mut left, &mut right], 10_000);
     assert_eq!(Site::agree(&mut left, &mut right, counter), None);
-    left.set_time(Timestamp(START + 10_000));
+    run(&mut left, counter, r#"{"increment":2,"expires_in":1}"#);
+    assert_eq!(left.read(counter).as_deref(), Some("2"), "the covered total stays expired");
+    left.set_time(Timestamp(START + 11_000));
     assert_eq!(left.store.entry_count(), 0);
 }
 

@@ -63,7 +63,7 @@ pub struct Cover {
     pub time: Timestamp,
     /// When to check whether the cover is still needed.
     pub review_at: Timestamp,
-    /// A weak cover applies only to entries that belong to no other lifetime. It is stored in the
+    /// A weak cover never moves an entry to a later lifetime. This is stored in the
     /// bit that marks a lifted deadline.
     pub is_weak: bool,
     /// The entries. Only the first [`COVER_DOTS_MAX`] are encoded.

@@ -65,14 +65,19 @@ impl Overwritten {
 }
 
 impl Effect {
-    /// Adds the overwritten entries. They are stored in place of a counter's name, with the type
-    /// number 0, which members of older formats skip.
-    pub fn with_overwritten(mut self, entries: &[Overwritten]) -> Self {
-        if !entries.is_empty() {
+    /// Adds the overwritten entries, and whether the request has skipped a value that was already
+    /// there. Both are stored as a counter of type 0, which members of older formats ignore.
+    pub fn with_overwritten(mut self, entries: &[Overwritten], has_skipped: bool) -> Self {
+        if !entries.is_empty() || has_skipped {
             let texts: Vec<String> = entries.iter().map(|it| format!("{:08x}{:x}", it.hash, it.seq)).collect();
-            self.1.push(Added(texts.join(" "), Vec::new(), 0, 0, 0, None));
+            self.1.push(Added(texts.join(" "), Vec::new(), 0, 0, has_skipped.into(), None));
         }
         self
+    }
+
+    /// Whether the request has skipped a value. Older formats do not record it.
+    pub fn has_skipped(&self) -> bool {
+        self.1.iter().any(|added| added.2 == 0 && added.4 != 0)
     }
 
     /// The inverse of [`Self::with_overwritten`].
