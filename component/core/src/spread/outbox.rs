@@ -52,6 +52,8 @@ struct Burst {
 /// An unconfirmed frame that must not be lost.
 #[derive(Clone, Debug)]
 struct Unsettled {
+    /// The id under which it was first sent.
+    first_id: FrameId,
     route: Route,
     body: Vec<u8>,
     /// For the frame of a combiner, the number of the first message that it was made from.
@@ -199,7 +201,8 @@ impl Outbox {
     ) -> Frame {
         self.address(id, &route);
         let frame = Frame { id, route: route.clone(), body: body.clone(), ttl_ms: None };
-        self.hold(id, Unsettled { route, body, first_message, writes, resend_at: None, wait_ms: RESEND_MIN_MS });
+        let (resend_at, wait_ms) = (None, RESEND_MIN_MS);
+        self.hold(id, Unsettled { first_id: id, route, body, first_message, writes, resend_at, wait_ms });
         frame
     }
 
@@ -238,15 +241,21 @@ impl Outbox {
         }
     }
 
+    /// When the oldest failed frame is to be sent again. The others wait for it, so that receivers
+    /// get a writer's frames in order after an outage.
     pub fn resend_due(&self) -> Option<Timestamp> {
-        self.unsettled.values().filter_map(|unsettled| unsettled.resend_at).min()
+        let failed = self.unsettled.values().filter(|unsettled| unsettled.resend_at.is_some());
+        failed.min_by_key(|unsettled| unsettled.first_id)?.resend_at
     }
 
-    /// The failed frames to send again by this time, under new ids.
+    /// All failed frames, oldest first and under new ids, if they are due by this time.
     pub fn resend(&mut self, now: Timestamp) -> Vec<Frame> {
-        let is_due = |unsettled: &Unsettled| unsettled.resend_at.is_some_and(|at| at <= now);
-        let due: Vec<FrameId> =
-            self.unsettled.iter().filter(|(_, unsettled)| is_due(unsettled)).map(|(id, _)| *id).collect();
+        if self.resend_due().is_none_or(|at| at > now) {
+            return Vec::new();
+        }
+        let failed = self.unsettled.iter().filter(|(_, unsettled)| unsettled.resend_at.is_some());
+        let mut due: Vec<FrameId> = failed.map(|(id, _)| *id).collect();
+        due.sort_by_key(|id| self.unsettled[id].first_id);
         due.into_iter()
             .map(|id| {
                 let mut unsettled = self.release(id).expect("it was found above");
@@ -288,9 +297,36 @@ impl Outbox {
     /// Empties the outbox for a new incarnation. Gives the writes whose fate is unknown, oldest first. Ids go on
     /// ascending, so that a late receipt matches no new frame.
     pub fn start_anew(&mut self) -> Vec<Written> {
-        let unsettled = std::mem::take(&mut self.unsettled).into_values().flat_map(|unsettled| unsettled.writes);
+        let mut frames: Vec<Unsettled> = std::mem::take(&mut self.unsettled).into_values().collect();
+        frames.sort_by_key(|unsettled| unsettled.first_id);
+        let unsettled = frames.into_iter().flat_map(|unsettled| unsettled.writes);
         let writes = unsettled.chain(self.burst.take().into_iter().flat_map(|burst| burst.writes)).collect();
         *self = Self { next_id: self.next_id, ..Self::default() };
         writes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_frames_are_resent_in_their_original_order() {
+        let mut outbox = Outbox::default();
+        let fail = |outbox: &mut Outbox, frame: &Frame, at| {
+            outbox.settle(Receipt { id: frame.id, verdict: Verdict::Failed }, Timestamp(at));
+        };
+        // The first frame fails twice, so it has the longer delay and the higher id.
+        let first = outbox.pass_on(Route::Everyone, vec![1]);
+        fail(&mut outbox, &first, 0);
+        let second = outbox.pass_on(Route::Everyone, vec![2]);
+        let first = outbox.resend(Timestamp(100)).remove(0);
+        fail(&mut outbox, &second, 100);
+        fail(&mut outbox, &first, 100);
+
+        assert_eq!(outbox.resend_due(), Some(Timestamp(300)));
+        assert!(outbox.resend(Timestamp(299)).is_empty());
+        let bodies: Vec<Vec<u8>> = outbox.resend(Timestamp(300)).into_iter().map(|frame| frame.body).collect();
+        assert_eq!(bodies, [[1], [2]]);
     }
 }
