@@ -67,6 +67,8 @@ pub struct History {
     taken: BTreeSet<Dot>,
     /// The counters in which a write has left a total, by its writer.
     pub with_total: BTreeSet<(WriterId, Cell)>,
+    /// The restart markers: totals of 0 that a write has left below another total.
+    pub markers: BTreeSet<Dot>,
 }
 
 /// A writer's total in a counter.
@@ -102,6 +104,10 @@ impl History {
             let Content::Total(amount) = fact.content else { continue };
             if !write.drops.contains(dot) {
                 self.with_total.insert((write.writer, fact.cell.clone()));
+            }
+            let is_above = |(later, other): (&Dot, &Rc<Fact>)| later > dot && other.cell == fact.cell;
+            if amount == 0 && write.puts.iter().any(is_above) {
+                self.markers.insert(*dot);
             }
             self.totals.insert(*dot, Total { cell: fact.cell.clone(), amount });
         }

@@ -190,6 +190,7 @@ pub struct Draft<'v> {
     stamp: u64,
     /// The counters in which writers have had a total.
     counted: Option<&'v BTreeSet<(WriterId, Cell)>>,
+    markers: Option<&'v BTreeSet<Dot>>,
     /// What it put, also what it dropped again.
     pub puts: BTreeMap<Dot, Rc<Fact>>,
     /// What it dropped.
@@ -199,12 +200,13 @@ pub struct Draft<'v> {
 impl<'v> Draft<'v> {
     /// A request answered by one that has seen `view`, whose writer's next dot is `next`, at this time of its clock.
     pub fn new(view: &'v View, writer: WriterId, next: u64, stamp: u64) -> Self {
-        Self { view, writer, next, stamp, counted: None, puts: BTreeMap::new(), drops: BTreeSet::new() }
+        Self { view, writer, next, stamp, counted: None, markers: None, puts: BTreeMap::new(), drops: BTreeSet::new() }
     }
 
-    /// A writer that has had a total in one of these counters, and has none now, marks its restart.
-    pub fn having_counted(self, counted: &'v BTreeSet<(WriterId, Cell)>) -> Self {
-        Self { counted: Some(counted), ..self }
+    /// A writer that has had a total in one of these counters marks its restart if it has none now,
+    /// or only one of these markers.
+    pub fn having_counted(self, counted: &'v BTreeSet<(WriterId, Cell)>, markers: &'v BTreeSet<Dot>) -> Self {
+        Self { counted: Some(counted), markers: Some(markers), ..self }
     }
 
     /// The first dot that the request did not use.
@@ -337,7 +339,8 @@ impl<'v> Draft<'v> {
         if !bounds.contains(&value) || !bounds.contains(&own) {
             return Err(Refused);
         }
-        if newest.is_none() && self.counted.is_some_and(|counted| counted.contains(&(writer, cell.clone()))) {
+        let has_no_total = newest.is_none_or(|dot| self.markers.is_some_and(|markers| markers.contains(&dot)));
+        if has_no_total && self.counted.is_some_and(|counted| counted.contains(&(writer, cell.clone()))) {
             self.put(cell, Content::Total(0));
         }
         self.drops.extend(newest);

@@ -324,7 +324,8 @@ impl Witness {
         };
         let first = mind.view.tail(writer) + 1;
         let draft = |stamp: u64| -> Result<Draft<'_>> {
-            let mut draft = Draft::new(&mind.view, writer, first, stamp).having_counted(&self.history.with_total);
+            let mut draft = Draft::new(&mind.view, writer, first, stamp)
+                .having_counted(&self.history.with_total, &self.history.markers);
             for operation in operations {
                 ensure!(draft.perform(operation).is_ok(), "{operation:?} should have been refused");
             }

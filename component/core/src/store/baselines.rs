@@ -25,7 +25,8 @@ const REMOVED_MAX: usize = 32_768;
 pub struct RemovedTotals {
     /// The local writer.
     pub writer: Option<WriterId>,
-    /// Hashes of the cells. A collision only costs a marker.
+    /// Hashes of the cells, and of markers that have lost their total. A collision only costs a
+    /// marker.
     pub cells: BTreeSet<u32>,
 }
 
@@ -100,6 +101,33 @@ impl Store {
         if is_own_total && !self.removed_totals.is_full() {
             self.removed_totals.cells.insert(cell.hash());
         }
+    }
+
+    /// Notes the restart markers of the local writer that stay while the totals in these slots are
+    /// removed. That happens if the replica that deleted a total had not received its marker.
+    pub(super) fn note_bare_markers(&mut self, removed: &[u32]) {
+        for &slot in removed {
+            let (cell, writer) = (CellRef(self.entry(slot).cell), self.dot(EntryRef(slot)).writer);
+            if self.removed_totals.writer != Some(writer) || self.removed_totals.is_full() {
+                return;
+            }
+            let below = self.cell_at(cell).leaf.is_counter().then(|| self.entries_of_writer(cell, writer).nth(1));
+            let kept = below.flatten().filter(|entry| !removed.contains(&entry.0));
+            let hash = kept.and_then(|entry| self.marker_hash(entry));
+            self.removed_totals.cells.extend(hash);
+        }
+    }
+
+    /// Whether the newest entry of the local writer in a counter is a marker, and not a total of 0.
+    pub fn is_bare_marker(&self, entry: EntryRef) -> bool {
+        self.marker_hash(entry).is_some_and(|hash| self.removed_totals.cells.contains(&hash))
+    }
+
+    /// Identifies a counter's entry in [`RemovedTotals`]. `None` if it cannot be a marker.
+    fn marker_hash(&self, entry: EntryRef) -> Option<u32> {
+        let cell = self.cell_of(entry);
+        let is_zero = total::amount(cell.leaf, self.payload(entry)) == 0;
+        is_zero.then(|| cell.hash().wrapping_add(self.dot(entry).seq.0 as u32))
     }
 
     /// The value of a counter: its totals and sums, less baselines and repeats.

@@ -98,6 +98,7 @@ impl Store {
             let absent = self.absent_from(writer, (low, high), incoming);
             joined.added += self.take_over(writer, incoming, cells);
             joined.removed += absent.len();
+            self.note_bare_markers(&absent);
             for slot in absent {
                 self.note_removal(EntryRef(slot));
                 self.unlink(slot);

@@ -27,7 +27,10 @@ pub fn add(write: &mut Write<'_>, cell: &Cell, up: u64, down: u64) -> Result<(),
     if !is_within_bounds(cell, sum) || !is_within_bounds(cell, value) {
         return Err(Refusal::Overflow);
     }
-    if own.is_none() && store.removed_totals.contains(cell) {
+    let is_restart = own.map_or_else(|| store.removed_totals.contains(cell), |own| store.is_bare_marker(own));
+    let own = own.filter(|_| !is_restart);
+    if is_restart {
+        write.drop_total(cell, write.writer());
         mark_restart(write, cell)?;
     }
     write.note_count(cell, own.map(|own| (own, sum - by)));
@@ -181,6 +184,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::store::Range;
     use crate::types::site::Site;
 
     fn run(site: &mut Site, leaf: DataType, operations: &[&str]) -> Result<(), Refusal> {
@@ -282,6 +286,23 @@ mod tests {
         left.run(DataType::GCounter, r#"{"delete":true}"#).unwrap();
         assert_eq!(left.read(DataType::GCounter), None);
         assert_eq!(Site::agree(&mut left, &mut right, DataType::GCounter).as_deref(), Some("4"));
+    }
+
+    #[test]
+    fn a_restart_is_marked_again_if_only_the_old_marker_is_left() {
+        let (leaf, cell) = (DataType::PnCounter, Cell::of_key("key", DataType::PnCounter));
+        let (mut writer, mut deleter) = (Site::new(1), Site::new(2));
+        run(&mut writer, leaf, &[r#"{"increment":1}"#, r#"{"delete":true}"#, r#"{"increment":2}"#]).unwrap();
+        // The deleter misses the frame with the restart marker.
+        let last = writer.run(leaf, r#"{"increment":4}"#).unwrap();
+        deleter.store.join(&writer.store.chunk(Range::ALL, Some(&last)));
+        deleter.run(leaf, r#"{"delete":true}"#).unwrap();
+        writer.take(&deleter);
+        writer.run(leaf, r#"{"increment":8}"#).unwrap();
+
+        assert_eq!(Site::agree(&mut writer, &mut deleter, leaf).as_deref(), Some("8"));
+        let [(_, deleted)] = deleter.store.take_returned_totals()[..] else { panic!("one total was deleted") };
+        assert!(!deleter.store.lacks_baseline(&cell, deleted), "the deleted 6 is not part of the new total");
     }
 
     proptest! {
