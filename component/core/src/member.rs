@@ -70,6 +70,8 @@ pub struct Members {
     pub refused: u64,
     /// Whether a peer has sent its list of members.
     pub has_list: bool,
+    /// How often this replica has asked for that list outside a repair session.
+    pub list_requests: u8,
 }
 
 /// A member heard within this time counts as awake whatever its lease says: its clock may be behind this one.
@@ -84,6 +86,7 @@ impl Members {
             table: Directory::default(),
             sources: BTreeMap::new(),
             has_list: false,
+            list_requests: 0,
             retention_ms,
             skew_ms,
             expire_at: Timestamp(0),

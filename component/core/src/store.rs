@@ -30,6 +30,7 @@ mod writers;
 
 pub use crate::ids::ranges::{Range, Ranges};
 pub use crate::wire::repair::Description;
+pub use attempts::RetriedRequest;
 pub use baselines::RemovedTotals;
 pub use compare::Lack;
 pub use exact::Difference;

@@ -46,7 +46,7 @@ pub fn apply(
                 rights::delete(write, name)?;
             }
             let cells: Vec<Cell> = write.store().cells_of_key(name, data_type).map(|(cell, _)| cell.clone()).collect();
-            cells.iter().try_for_each(|cell| leaf::remove(write, cell))
+            leaf::remove_all(write, cells)
         }
         _ => match data_type {
             DataType::Map | DataType::Pair => map::apply(write, &Cell::of_key(name, data_type), operation, None, stamp),

@@ -1,5 +1,7 @@
-//! Bounded counters and triggers, judged by what clients and called hosts see: the hard cases one by one, and all at random.
+//! Bounded counters, triggers and TTLs, judged by what clients and called hosts see: the hard cases
+//! one by one, and all at random.
 
+mod expiry;
 mod leases;
 mod random;
 mod triggers;

@@ -13,10 +13,23 @@ const SAMPLE_MS: u64 = 300_000;
 /// How long after resuming a replica may still be receiving frames that have waited for it.
 const BACKLOG_MS: u64 = 3_000;
 
+/// An offset beyond this is not taken for the delay of a frame.
+const FAR_MS: u64 = 300_000;
+/// How closely a second sample has to agree with an offset to confirm it.
+const AGREEMENT_MS: u64 = 250;
+
+#[derive(Clone, Copy, Debug)]
+struct Offset {
+    /// Negative if the clock is behind.
+    ahead_ms: i64,
+    measured_at: Timestamp,
+    /// Whether a later frame has shown the same offset, which a delay would hardly do.
+    is_confirmed: bool,
+}
+
 #[derive(Clone, Debug, Default)]
 pub struct Clocks {
-    /// The offset in milliseconds (negative: the clock is behind), and when it was measured.
-    seen: BTreeMap<String, (i64, Timestamp)>,
+    seen: BTreeMap<String, Offset>,
     /// When this replica last resumed after a freeze or an outage.
     resumed_at: Option<Timestamp>,
 }
@@ -33,18 +46,23 @@ impl Clocks {
         if ahead_ms < 0 && self.resumed_at.is_some_and(|at| now.0.abs_diff(at.0) < BACKLOG_MS) {
             return;
         }
-        if let Some((known, at)) = self.seen.get_mut(name)
-            && now.since_ms(*at) < SAMPLE_MS
-        {
-            *known = ahead_ms.max(*known);
-        } else if self.seen.len() < CLOCKS_MAX || self.seen.contains_key(name) {
-            self.seen.insert(name.to_owned(), (ahead_ms, now));
+        let sample = Offset { ahead_ms, measured_at: now, is_confirmed: false };
+        if let Some(known) = self.seen.get_mut(name) {
+            let age_ms = now.since_ms(known.measured_at);
+            let is_confirmed = age_ms >= BACKLOG_MS && ahead_ms.abs_diff(known.ahead_ms) <= AGREEMENT_MS;
+            if age_ms >= SAMPLE_MS {
+                *known = sample;
+            }
+            known.ahead_ms = ahead_ms.max(known.ahead_ms);
+            known.is_confirmed |= is_confirmed;
+        } else if self.seen.len() < CLOCKS_MAX {
+            self.seen.insert(name.to_owned(), sample);
         }
     }
 
     /// Forgets those of which `is_there` says no, and those of which nothing was heard for long.
     pub fn retain(&mut self, now: Timestamp, is_there: impl Fn(&str) -> bool) {
-        self.seen.retain(|name, (_, at)| is_there(name) && now.since_ms(*at) < 2 * SAMPLE_MS);
+        self.seen.retain(|name, offset| is_there(name) && now.since_ms(offset.measured_at) < 2 * SAMPLE_MS);
     }
 
     /// How many clocks have been measured.
@@ -52,14 +70,21 @@ impl Clocks {
         self.seen.len()
     }
 
+    /// Whether the offset of this replica cannot be the delay of a single frame.
+    pub fn is_certain(&self, name: &str) -> bool {
+        self.seen.get(name).is_some_and(|offset| offset.is_confirmed || offset.ahead_ms.unsigned_abs() > FAR_MS)
+    }
+
     /// A replica whose offset was found to be greater than this, no longer ago than that.
     pub fn lately_off(&self, by_ms: u64, now: Timestamp) -> Option<&str> {
-        self.off_by_more_than(by_ms).map(|(name, _)| name).find(|name| now.since_ms(self.seen[*name].1) < by_ms)
+        self.off_by_more_than(by_ms)
+            .map(|(name, _)| name)
+            .find(|name| now.since_ms(self.seen[*name].measured_at) < by_ms)
     }
 
     /// The replicas whose offset is greater than this, with the offset.
     pub fn off_by_more_than(&self, skew_ms: u64) -> impl Iterator<Item = (&str, i64)> {
-        let seen = self.seen.iter().map(|(name, (ahead_ms, _))| (&**name, *ahead_ms));
+        let seen = self.seen.iter().map(|(name, offset)| (&**name, offset.ahead_ms));
         seen.filter(move |(_, ahead_ms)| ahead_ms.unsigned_abs() > skew_ms)
     }
 }
@@ -83,6 +108,24 @@ mod tests {
         clocks.note("behind", 0, Timestamp(SAMPLE_MS));
         clocks.retain(Timestamp(SAMPLE_MS), |name| name != "ahead");
         assert_eq!(off(&clocks), []);
+    }
+
+    #[test]
+    fn an_offset_is_certain_if_it_is_huge_or_measured_twice() {
+        let mut clocks = Clocks::default();
+        for (name, ahead_ms, at) in [
+            ("huge", -86_400_000, 0),
+            ("twice", -30_000, 0),
+            ("twice", -30_100, 5_000),
+            ("backlog", -30_000, 0),
+            ("backlog", -30_000, 10),
+            ("delays", -30_000, 0),
+            ("delays", -9_000, 5_000),
+        ] {
+            clocks.note(name, ahead_ms, Timestamp(at));
+        }
+        let certain = ["huge", "twice", "backlog", "delays"].map(|name| clocks.is_certain(name));
+        assert_eq!(certain, [true, true, false, false]);
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! The clock for TTLs, and when expired entries may be collected.
 //!
 //! Removal replicates, so a replica that removed an item without knowing of its extension would
-//! destroy it everywhere. It therefore waits for a grace period, and then reads its inbox to the end.
+//! destroy it everywhere. It therefore waits for a grace period, and then reads its inbox to the
+//! end.
 
 use super::Replica;
 use super::barrier::{Mark, PROBE_MS};
@@ -17,14 +18,13 @@ const ROUND_MS: u64 = 5_000;
 /// How long a collection waits for its probe and for the check of the inbox.
 const TIMEOUT_MS: u64 = 2 * PROBE_MS as u64;
 
-/// After this time a replica has heard of the awake members, even if their list was lost.
-const MEMBERS_HEARD_MS: u64 = 60_000;
-
 /// The state of garbage collection for expired entries.
 #[derive(Debug, Default)]
 pub(super) struct Collector {
-    /// How far this replica's clock seems to be ahead. Items expire that much later.
+    /// How far this replica's clock is certainly ahead. Items expire that much later.
     clock_ahead_ms: u64,
+    /// How far it may be ahead. Collection cannot be undone, so it waits that much longer.
+    suspected_ahead_ms: u64,
     /// The probe that a collection waits for, and when it began.
     waiting: Option<(Mark, Timestamp)>,
     not_before: Timestamp,
@@ -46,7 +46,11 @@ impl Collector {
 impl Replica {
     /// Sets the time by which items expire, and removes expired records.
     pub(super) fn advance_time(&mut self, now: Timestamp) {
-        self.collector.clock_ahead_ms = self.clock_ahead_ms(now);
+        self.collector.suspected_ahead_ms = self.clock_ahead_ms(now, |_| true);
+        self.collector.clock_ahead_ms = match self.collector.suspected_ahead_ms {
+            0 => 0,
+            _ => self.clock_ahead_ms(now, |name| self.clocks.is_certain(name)),
+        };
         self.store.set_time(Timestamp(now.0.saturating_sub(self.collector.clock_ahead_ms)));
         if self.is_due(Deadline::Records, now) && self.store.remove_expired_records() {
             self.recent_roots.note(self.store.root());
@@ -65,18 +69,12 @@ impl Replica {
     pub(super) fn ttl_format(&self, now: Timestamp) -> TtlFormat {
         if self.has_older_members(now) {
             TtlFormat::Plain
-        } else if self.store.has_ttls_with_generations() || self.knows_all_members(now) {
+        } else if self.store.has_ttls_with_generations() || (self.repair.is_complete() && !self.lacks_member_list(now))
+        {
             TtlFormat::Generations
         } else {
             TtlFormat::Undecided
         }
-    }
-
-    /// A replica can have the whole state before the list of members reaches it.
-    fn knows_all_members(&self, now: Timestamp) -> bool {
-        let has_founded = self.config.bootstrap_ms == 0 || self.repair.found_nobody() || self.members.len() <= 1;
-        let has_heard_all = now.since_ms(Timestamp(self.incarnation)) > MEMBERS_HEARD_MS;
-        self.repair.is_complete() && (self.members.has_list || has_founded || has_heard_all)
     }
 
     fn is_short_of_memory(&self) -> bool {
@@ -100,11 +98,24 @@ impl Replica {
         let deadline = self.store.oldest_deadline().filter(|_| self.can_decide() && !self.outage.is_on())?;
         let at = Timestamp(deadline.plus_ms(self.grace_ms(now)).0.next_multiple_of(ROUND_MS));
         let not_before = Some(self.collector.not_before).filter(|at| at.since_ms(now) <= GRACE_MS);
-        Some(self.local_time(at)).max(not_before)
+        Some(at.plus_ms(self.collector.suspected_ahead_ms)).max(not_before)
+    }
+
+    /// Postpones collection if a statement has arrived that is about due. It is part of a backlog
+    /// or a repair, and the rest may hold its extension, or entries that would not expire without
+    /// it.
+    pub(super) fn await_backlog(&mut self, now: Timestamp) {
+        let earliest = self.store.take_earliest_added_deadline();
+        let is_late = |at: Timestamp| self.local_time(at).plus_ms(GRACE_MS - ROUND_MS) <= now;
+        if earliest.is_some_and(is_late) && !self.is_short_of_memory() {
+            self.collector.waiting = None;
+            self.collector.not_before = self.collector.not_before.max(now.plus_ms(ROUND_MS));
+        }
     }
 
     /// Begins, continues or completes a collection.
     pub(super) fn collect_expired(&mut self, turn: &mut Turn<'_>) {
+        self.await_backlog(turn.now);
         let is_due = self.is_due(Deadline::Collect, turn.now);
         if is_due && !self.collector.is_waiting() {
             self.collector.waiting = Some((self.barrier.mark(), turn.now));
@@ -120,7 +131,7 @@ impl Replica {
         self.collector.not_before = if is_sure { turn.now } else { turn.now.plus_ms(ROUND_MS) };
         // Frames that the inbox has dropped are repaired within a retention.
         let grace_ms = if is_sure { self.grace_ms(turn.now) } else { self.config.retention_ms.max(GRACE_MS) };
-        let round = began.min(turn.now).0.saturating_sub(self.collector.clock_ahead_ms) / ROUND_MS * ROUND_MS;
+        let round = began.min(turn.now).0.saturating_sub(self.collector.suspected_ahead_ms) / ROUND_MS * ROUND_MS;
         if has_drained && self.store.collect_expired(Timestamp(round.saturating_sub(grace_ms))) {
             self.recent_roots.note(self.store.root());
         }

@@ -90,7 +90,8 @@ impl Replica {
             return Ok(());
         }
         if self.can_judge_rights() {
-            rights::check(&self.store, &needs, turn.now)?;
+            let is_own = |lease| self.claims.open.values().any(|claim| claim.leases.contains(&lease));
+            rights::check(&self.store, &needs, turn.now, is_own)?;
         }
         let number = match number.filter(|number| *number != HELD) {
             Some(number) => number,

@@ -1,14 +1,19 @@
 //! The record of this replica, and those of other members.
 
 use super::Replica;
+use super::repairing::ANSWER_MS;
 use crate::effect::Route;
+use crate::ids::ranges::Ranges;
 use crate::member::{Member, News, Record, Roster};
 use crate::time::{Timestamp, Turn};
 use crate::wire::formats::Formats;
-use crate::wire::frame::Body;
+use crate::wire::frame::{ASK_AHEAD_MS, Ask, Body, Want};
 
 /// The size of frames with members: a component never gives back the memory for encoding or decoding one.
 const MEMBERS_BYTES: usize = 16 * 1024;
+/// After this time a replica has heard of the awake members, even if their list was lost.
+const MEMBERS_HEARD_MS: u64 = 60_000;
+const MAX_LIST_REQUESTS: u8 = 3;
 
 impl Replica {
     pub(super) fn note_clock(&mut self, name: &str, ahead_ms: i64, now: Timestamp) {
@@ -18,16 +23,19 @@ impl Replica {
         clocks.note(name, ahead_ms, now);
     }
 
-    /// How far this replica's clock is ahead of that of most; 0 if that is within what clocks may differ. Where it is one against one,
-    /// nobody can tell who is right, and what ends too late does less harm.
-    pub(super) fn clock_ahead_ms(&self, now: Timestamp) -> u64 {
-        let mut off: Vec<(&str, i64)> = self.clocks.off_by_more_than(self.config.skew_ms).collect();
+    /// How far this replica's clock is ahead of that of most, or 0 within the allowed skew. Only
+    /// the offsets of the peers that `is_trusted` accepts count. With one clock against one,
+    /// either may be right, and expiring late does less harm.
+    pub(super) fn clock_ahead_ms(&self, now: Timestamp, is_trusted: impl Fn(&str) -> bool) -> u64 {
+        let off = self.clocks.off_by_more_than(self.config.skew_ms);
+        let mut off: Vec<(&str, i64)> = off.filter(|(name, _)| is_trusted(name)).collect();
         if off.is_empty() {
             return 0;
         }
         off.sort_unstable_by_key(|(_, ahead_ms)| *ahead_ms);
         let is_off = |name: &str| off.iter().any(|(known, _)| *known == name);
-        // Measured clocks count too, or a replica that is cut off would believe a single bad sample.
+        // Measured clocks count too, or a replica that is cut off would believe a single bad
+        // sample.
         let awake = self.members.awake_peers(&self.name, now).filter(|(name, _)| !is_off(name)).count();
         let agree = 1 + awake.max(self.clocks.len() - off.len());
         let behind = off.iter().take_while(|(_, ahead_ms)| *ahead_ms < 0).count();
@@ -45,6 +53,26 @@ impl Replica {
             region: (*self.config.region).into(),
             zone: (*self.config.zone).into(),
         }
+    }
+
+    /// Whether this replica may not know all members, since no peer has listed them yet.
+    pub(super) fn lacks_member_list(&self, now: Timestamp) -> bool {
+        let has_founded = self.config.bootstrap_ms == 0 || self.repair.found_nobody() || self.members.len() <= 1;
+        let has_heard_all = now.since_ms(Timestamp(self.incarnation)) > MEMBERS_HEARD_MS;
+        !(self.members.has_list || has_founded || has_heard_all)
+    }
+
+    /// Asks a peer for its list of members if that is missing. The list precedes only the response
+    /// to a full fetch, which a replica with stored state does not need, and it can be lost.
+    pub(super) fn request_member_list(&mut self, peer: &str, turn: &Turn<'_>) {
+        if !self.lacks_member_list(turn.now) || self.members.list_requests >= MAX_LIST_REQUESTS {
+            return;
+        }
+        self.members.list_requests += 1;
+        let want = Want::All { ranges: Ranges::default(), members: true };
+        let until_ms = turn.now.plus_ms(ASK_AHEAD_MS).0;
+        let ask = Ask { session: 0, budget_bytes: self.config.repair_bytes, until_ms, want };
+        self.send(Route::One(peer.to_owned()), Body::Ask(ask), Some(ANSWER_MS), turn);
     }
 
     /// `from`: the sender of the list.

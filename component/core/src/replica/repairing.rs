@@ -168,6 +168,9 @@ impl Replica {
             self.include(&peer, root);
         }
         self.follow_ledger();
+        if answer.last {
+            self.request_member_list(from, turn);
+        }
         // Only the last piece shows whether the states are equal.
         if answer.last && self.repair.is_idle() {
             self.compare(sender, turn);

@@ -12,6 +12,15 @@ use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
 use crate::values::payload::request::{self, Effect, Overwritten, Recorded};
 
+/// A request with several attempts. Requests are ordered by their first attempts.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RetriedRequest {
+    /// The stamp and the record of its first attempt.
+    pub first: (Stamp, Dot),
+    /// Its idempotency key.
+    pub key: String,
+}
+
 /// Local indexes over the idempotency keys that have several records. They are empty otherwise.
 #[derive(Debug, Default)]
 pub(super) struct RetryIndex {
@@ -21,8 +30,8 @@ pub(super) struct RetryIndex {
     attempts: BTreeMap<Dot, (u64, String)>,
     /// The keys of the increments in a writer's total, by sequence number.
     increments: BTreeMap<(Cell, WriterId), BTreeMap<u64, String>>,
-    /// The entries that retries have overwritten, with the stamp of the request's first attempt.
-    overwritten: BTreeMap<Overwritten, Stamp>,
+    /// The entries that retries have overwritten, with the request of each retry.
+    overwritten: BTreeMap<Overwritten, RetriedRequest>,
     /// The totals in `increments` of which a part may have been deleted.
     suspect: BTreeSet<(Cell, WriterId)>,
 }
@@ -37,10 +46,14 @@ impl Store {
         }
     }
 
-    /// Makes `key` due again when an entry of the attempt with this record is removed, or one of
-    /// its increments is deleted.
-    pub fn watch_attempt(&mut self, key: &str, record: Dot, Effect(dots_before, added): &Effect) {
-        self.retries.attempts.insert(record, (record.seq.0.saturating_sub(*dots_before), key.to_owned()));
+    /// Makes the request due again when an entry of the attempt with this record is removed, or one
+    /// of its increments is deleted.
+    pub fn watch_attempt(&mut self, request: &RetriedRequest, record: Dot, effect: &Effect) {
+        let (Effect(dots_before, added), key) = (effect, &request.key);
+        self.retries.attempts.insert(record, (record.seq.0.saturating_sub(*dots_before), key.clone()));
+        if record != request.first.1 {
+            self.retries.overwritten.extend(effect.overwritten().map(|entry| (entry, request.clone())));
+        }
         for (counter, seq) in added.iter().filter_map(|added| Some((added.counter()?, added.dot(record).seq.0))) {
             if seq > self.deleted_up_to(&counter, record.writer) {
                 self.retries.increments.entry((counter, record.writer)).or_default().insert(seq, key.to_owned());
@@ -48,15 +61,9 @@ impl Store {
         }
     }
 
-    /// Notes what an attempt other than the first has overwritten.
-    pub fn note_retry(&mut self, effect: &Effect, first_attempt: Stamp) {
-        self.retries.overwritten.extend(effect.overwritten().map(|entry| (entry, first_attempt)));
-    }
-
-    /// Whether one of these entries was overwritten by the retry of a request that began earlier
-    /// than `stamp`.
-    pub fn was_overwritten_by_older(&self, entries: RangeInclusive<Overwritten>, stamp: Stamp) -> bool {
-        self.retries.overwritten.range(entries).any(|(_, first_attempt)| *first_attempt < stamp)
+    /// The requests whose retries have overwritten one of these entries.
+    pub fn overwriting_retries(&self, entries: RangeInclusive<Overwritten>) -> impl Iterator<Item = &RetriedRequest> {
+        self.retries.overwritten.range(entries).map(|(_, request)| request)
     }
 
     /// Notes an entry that has been linked, or unlinked if `is_removed`.

@@ -42,6 +42,8 @@ pub(super) struct Deadlines {
     outlived: BTreeSet<u32>,
     /// How many statements and covers need member format 6.
     with_generations: usize,
+    /// The earliest deadline that was added to `pending` since the last inquiry.
+    earliest_added: Option<Timestamp>,
     /// Items with statements whose entries have changed.
     changed: BTreeSet<ItemKey>,
 }
@@ -94,6 +96,11 @@ impl Store {
         self.deadlines.pending.first().map(|(at, _)| *at)
     }
 
+    /// The earliest deadline among the statements and covers that were added since the last call.
+    pub fn take_earliest_added_deadline(&mut self) -> Option<Timestamp> {
+        self.deadlines.earliest_added.take()
+    }
+
     /// When the next item may disappear from reads.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         self.deadlines.pending.range((self.now().plus_ms(1), 0)..).next().map(|(at, _)| *at)
@@ -139,7 +146,8 @@ impl Store {
         has_changed
     }
 
-    fn item_key(&self, statement: EntryRef) -> ItemKey {
+    /// The item that a statement or cover is about.
+    pub fn item_key(&self, statement: EntryRef) -> ItemKey {
         let (leaf, element) = of_target(target_of(self.payload(statement))).expect("payloads are checked on decoding");
         (Cell { leaf, ..self.cell_of(statement).clone() }, element.to_vec())
     }
@@ -168,6 +176,7 @@ impl Store {
         }
         self.deadlines.with_generations += usize::from(!is_plain);
         self.deadlines.pending.insert((at, slot));
+        self.deadlines.earliest_added = Some(self.deadlines.earliest_added.map_or(at, |other| other.min(at)));
         self.review_item(slot);
     }
 

@@ -12,7 +12,8 @@
 //! 3. the next statement of its own writer, since a write to an expiring item ends with one;
 //! 4. a statement in an older member format, if it is a total from before the upgrade.
 //!
-//! A weak cover, which a replica adds on its own, replaces the last three if its lifetime is earlier.
+//! A weak cover, which a replica adds on its own, replaces the last three if its lifetime is
+//! earlier.
 //!
 //! Any other entry was written without knowledge of a TTL, and does not expire.
 
@@ -245,23 +246,25 @@ impl Item<'_> {
     pub fn is_dispensable(&self, statement: EntryRef, sets_ttl: bool, is_substitute: impl Fn(Expiry) -> bool) -> bool {
         let Some((lifetime, own)) = self.statements().find(|(_, it)| it.entry == statement) else { return false };
         let pieces = self.pieces_of(lifetime);
+        // An expired statement waits for collection, since its pieces may still be on their way.
+        let is_idle = pieces.is_empty() && !lifetime.has_expired(self.store.now());
         let follows_own = |piece: &Piece| precedes(self.name_of(*piece), own.dot);
         let mut others = lifetime.statements.iter().filter(|other| other.entry != statement);
         let is_replaceable = others.any(|other| other.span.born <= own.span.born && is_substitute(other.expiry));
         // In types that keep one entry per write, a statement only concerns the entry before it.
         let is_unused = !self.cell.leaf.merges_entries() && self.covers.is_empty();
-        pieces.is_empty() || (sets_ttl && !pieces.iter().any(follows_own) && (is_unused || is_replaceable))
+        is_idle || (sets_ttl && !pieces.iter().any(follows_own) && (is_unused || is_replaceable))
     }
 
-    /// The covers that lie in no lifetime, or name no piece any more.
+    /// The covers that lie in no lifetime, or name only removed entries. A cover can arrive before
+    /// what it names, and nothing shows whether a missing generation is gone or still to come.
     pub fn obsolete_covers(&self) -> impl Iterator<Item = EntryRef> + '_ {
-        let exists = |dot: &Dot| match dot.writer {
-            WriterId(0) => self.store.find(&self.cell.in_generation(dot.seq.0)).is_some(),
-            _ => self.store.is_live(*dot),
-        };
+        let is_removed =
+            |dot: &Dot| dot.writer != WriterId(0) && self.store.has_seen(*dot) && !self.store.is_live(*dot);
         let covers = self.covers.iter();
-        let obsolete = covers
-            .filter(move |(_, Cover { time, dots, .. })| self.lifetime_at(*time).is_none() || !dots.iter().any(exists));
+        let obsolete = covers.filter(move |(_, Cover { time, dots, .. })| {
+            self.lifetime_at(*time).is_none() || dots.iter().all(is_removed)
+        });
         obsolete.map(|(entry, ..)| *entry)
     }
 

@@ -8,6 +8,7 @@ use crate::ids::observed::Observed;
 use crate::store::state::{EntryRef, Store};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
+use crate::values::payload::request::Skipped;
 use crate::values::payload::{Payload, total};
 use crate::wire::chunk::{CHUNK_BYTES, INTERVAL_BYTES, PART_BYTES, entry_wire_bytes};
 
@@ -32,8 +33,8 @@ pub struct Write<'s> {
     observed: Option<&'s Observed>,
     /// What it has done to counters.
     counts: Vec<Count>,
-    /// Whether some value needed no entry, because it or a better one was already there.
-    pub has_skipped: bool,
+    /// The items whose value needed no entry, because it or a better one was already there.
+    skipped: Vec<Skipped>,
 }
 
 /// A counter whose writer has a new total.
@@ -73,8 +74,18 @@ impl<'s> Write<'s> {
             limit_bytes,
             observed: None,
             counts: Vec::new(),
-            has_skipped: false,
+            skipped: Vec::new(),
         }
+    }
+
+    /// Notes that an item needs no entry for the value that is written to it.
+    pub fn skip(&mut self, cell: &Cell, element: &[u8]) {
+        self.skipped.push(Skipped::new(cell, element));
+    }
+
+    /// The items that were skipped so far.
+    pub fn skipped(&self) -> &[Skipped] {
+        &self.skipped
     }
 
     /// The state with the changes so far.
@@ -202,10 +213,15 @@ impl<'s> Write<'s> {
 
     /// Drops a live entry, if it was observed.
     fn remove_entry(&mut self, entry: EntryRef) {
-        let dot = self.store.dot(entry);
-        if self.has_made(dot) || self.observed.is_none_or(|observed| observed.covers(dot)) {
+        if self.may_remove(entry) {
             self.drop_entry(entry);
         }
+    }
+
+    /// Whether a removal has observed this entry, or the transaction itself has made it.
+    pub fn may_remove(&self, entry: EntryRef) -> bool {
+        let dot = self.store.dot(entry);
+        self.has_made(dot) || self.observed.is_none_or(|observed| observed.covers(dot))
     }
 
     fn has_made(&self, dot: Dot) -> bool {

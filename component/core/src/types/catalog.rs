@@ -48,11 +48,11 @@ pub fn write(
     body: Option<&str>,
     stamp: Stamp,
 ) -> Result<(), Refusal> {
+    let cell = catalog.cell(name);
     if body.is_some() && read(write.store(), catalog, name) == body {
-        write.has_skipped = true;
+        write.skip(&cell, &[]);
         return Ok(());
     }
-    let cell = catalog.cell(name);
     write.drop_cell(&cell);
     match catalog {
         Catalog::Triggers => write.drop_cell(&Catalog::Runs.cell(name)),

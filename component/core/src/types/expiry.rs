@@ -3,6 +3,8 @@
 //! Every write to such an item ends with a statement of its deadline, which replaces the earlier
 //! ones of the same lifetime. So the value never reaches another replica without its deadline.
 
+use std::collections::BTreeSet;
+
 use crate::ids::clock::Stamp;
 use crate::refusal::Refusal;
 use crate::store::{EntryRef, Item, ItemKey, ItemPiece, Lifetime, Store, TtlFormat, Write};
@@ -125,12 +127,7 @@ fn superseded(write: &Write<'_>, item: &Item<'_>, cell: &Cell, keeps_expired: bo
     let kept = if keeps_expired { KEPT_LIFETIMES } else { 0 };
     let dropped = expired.get(kept..expired.len().saturating_sub(kept)).unwrap_or_default();
     let entries: Vec<EntryRef> = dropped.iter().flat_map(|lifetime| item.entries_of(lifetime)).collect();
-    let is_foreign = |entry: &EntryRef| store.dot(*entry).writer != write.writer();
-    if store.ttl_format == TtlFormat::Undecided
-        && !keeps_expired
-        && cell.leaf.merges_entries()
-        && entries.iter().any(is_foreign)
-    {
+    if store.ttl_format == TtlFormat::Undecided && !keeps_expired && cell.leaf.merges_entries() && !entries.is_empty() {
         // A peer may have an extension, and this replica will soon know whether it can keep them.
         return Err(Refusal::NotYet);
     }
@@ -149,13 +146,26 @@ fn state(
         // An increment of 0 does not create a counter.
         return Ok(());
     }
-    let replaced: Vec<EntryRef> =
-        item.current().into_iter().flat_map(Lifetime::statements).chain(item.obsolete_covers()).collect();
+    // Until the replica knows that it may write covers, other writers' entries need their
+    // statements.
+    let lacks_covers = span.is_none() && write.store().ttl_format == TtlFormat::Undecided && cell.leaf.merges_entries();
+    let may_replace = |entry: &EntryRef| !lacks_covers || write.store().dot(*entry).writer == write.writer();
+    let statements = item.current().into_iter().flat_map(Lifetime::statements).filter(may_replace);
+    let replaced: Vec<EntryRef> = statements.chain(item.obsolete_covers()).collect();
     write.drop_entries(replaced);
-    let Some(span) = span else { return Ok(write.put(&cell.expiry(), &expiry.payload(cell.leaf, element))?) };
-    write.put(&cell.expiry(), &expiry.payload_with(span, cell.leaf, element))?;
+    let payload = match span {
+        Some(span) => expiry.payload_with(span, cell.leaf, element),
+        None => expiry.payload(cell.leaf, element),
+    };
+    write.put(&cell.expiry(), &payload)?;
     let dots = write.store().item(cell, element).uncovered();
-    put_cover(write, (cell, element), &Cover { time: span.born, review_at: expiry.at, is_weak: false, dots })
+    match span {
+        Some(span) => {
+            put_cover(write, (cell, element), &Cover { time: span.born, review_at: expiry.at, is_weak: false, dots })
+        }
+        None if lacks_covers && !expiry.is_lifted && !dots.is_empty() => Err(Refusal::NotYet),
+        None => Ok(()),
+    }
 }
 
 /// Covers as many entries as one cover holds. A correction takes care of the rest.
@@ -163,9 +173,31 @@ fn put_cover(write: &mut Write<'_>, (cell, element): (&Cell, &[u8]), cover: &Cov
     if cover.dots.is_empty() { Ok(()) } else { Ok(write.put(&cell.expiry(), &cover.payload(cell.leaf, element))?) }
 }
 
-/// Removes the observed statements and covers of an element that is removed from its set.
+/// Removes the observed statements and covers of an item whose observed values have been removed.
+/// What the remaining values need stays, or they would lose their TTL even after its deadline.
 pub fn remove(write: &mut Write<'_>, cell: &Cell, element: &[u8]) {
-    write.remove_element(&cell.expiry(), &target(cell.leaf, element));
+    let (store, target) = (write.store(), target(cell.leaf, element));
+    if write.observed().is_none() {
+        return write.remove_element(&cell.expiry(), &target);
+    }
+    let (item, is_observed) = (store.item(cell, element), |entry: &EntryRef| write.may_remove(*entry));
+    let mut needed = Vec::new();
+    for lifetime in item.lifetimes().iter().filter(|lifetime| !item.pieces_of(lifetime).is_empty()) {
+        let has_later_statement = !lifetime.statements().all(|entry| is_observed(&entry));
+        let is_replaced = |entry: &EntryRef| has_later_statement && lifetime.statements().any(|it| it == *entry);
+        needed.extend(item.metadata_of(lifetime).filter(|entry| !is_replaced(entry)));
+    }
+    let all = store.find(&cell.expiry()).into_iter().flat_map(|found| store.entries_of_element(found, &target));
+    let removed: Vec<EntryRef> = all.filter(|entry| is_observed(entry) && !needed.contains(entry)).collect();
+    write.drop_entries(removed);
+}
+
+/// The same for all items that have entries in this expiry cell.
+pub fn remove_observed(write: &mut Write<'_>, statements: &Cell) {
+    let store = write.store();
+    let entries = store.find(statements).into_iter().flat_map(|found| store.entries(found));
+    let items: BTreeSet<ItemKey> = entries.map(|entry| store.item_key(entry)).collect();
+    items.iter().for_each(|(cell, element)| remove(write, cell, element));
 }
 
 /// Entries that were written without knowledge of their item's TTL.

@@ -19,15 +19,16 @@ pub fn set(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool) -> Res
     if renews {
         for entry in &unbeaten {
             let payload = write.store().payload(*entry).to_vec();
-            // A copy of another value would survive its removal, and a cover extends it without one.
-            if payload == value.as_bytes() || write.store().ttl_format != TtlFormat::Generations {
+            // A copy of another value would survive its removal, and a cover extends it without
+            // one.
+            if payload == value.as_bytes() || write.store().ttl_format == TtlFormat::Plain {
                 write.drop_entry(*entry);
                 write.put(cell, &payload)?;
             }
         }
     }
     if !unbeaten.is_empty() {
-        write.has_skipped = true;
+        write.skip(cell, &[]);
         return Ok(());
     }
     beaten.into_iter().for_each(|entry| write.drop_entry(entry));

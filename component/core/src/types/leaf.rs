@@ -31,7 +31,7 @@ pub fn apply(
             let one = std::slice::from_ref(element);
             let is_add = matches!(operation, Operation::Add(_));
             if is_add && set::is_finally_removed(write.store(), cell, element) {
-                write.has_skipped = true;
+                write.skip(cell, element.as_bytes());
                 return Ok(());
             }
             expiry::write_item(write, (cell, element.as_bytes()), ttl, stamp, |write, cell| match is_add {
@@ -81,8 +81,14 @@ fn apply_plain(
     }
 }
 
-/// Removes what was observed of a cell.
-pub fn remove(write: &mut Write<'_>, cell: &Cell) -> Result<(), Refusal> {
+/// Removes what was observed of these cells.
+pub fn remove_all(write: &mut Write<'_>, mut cells: Vec<Cell>) -> Result<(), Refusal> {
+    // Deadlines go last, since they stay with the values that were not observed.
+    cells.sort_by_key(|cell| cell.leaf == DataType::Expiry);
+    cells.iter().try_for_each(|cell| remove(write, cell))
+}
+
+fn remove(write: &mut Write<'_>, cell: &Cell) -> Result<(), Refusal> {
     match cell.leaf {
         leaf if leaf.is_counter() => return counter::delete(write, cell, write.observed()),
         // They outlive their counter if it was deleted while they were written.
@@ -95,6 +101,7 @@ pub fn remove(write: &mut Write<'_>, cell: &Cell) -> Result<(), Refusal> {
         DataType::Fold => {}
         // It is no part of the map whose name it shares.
         DataType::Catalog => {}
+        DataType::Expiry if write.observed().is_some() => expiry::remove_observed(write, cell),
         _ => write.remove_cell(cell),
     }
     Ok(())
@@ -111,7 +118,8 @@ pub fn number(store: &Store, cell: CellRef, leaf: DataType) -> Option<String> {
     json.starts_with(|first: char| first == '-' || first.is_ascii_digit()).then_some(json)
 }
 
-/// Appends the value of a cell to a JSON text. Returns false, and appends nothing, if it has expired.
+/// Appends the value of a cell to a JSON text. Returns false, and appends nothing, if it has
+/// expired.
 pub fn read(store: &Store, cell: CellRef, leaf: DataType, json: &mut String) -> bool {
     if !leaf.is_counter() && !store.is_visible(cell) {
         return false;

@@ -45,9 +45,7 @@ pub fn apply(
                 let path: Vec<Rc<str>> = at.path.iter().cloned().chain([field.as_str().into()]).collect();
                 let cells: Vec<Cell> =
                     under(write.store(), &at.name, at.key_type, path).map(|(cell, _)| cell.clone()).collect();
-                for cell in cells {
-                    leaf::remove(write, &cell)?;
-                }
+                leaf::remove_all(write, cells)?;
             }
         }
         _ => unreachable!("parsing lets these reach no map"),

@@ -29,10 +29,11 @@ pub fn claim(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool, stam
     if set != value {
         return Err(Refusal::AlreadySet(set.to_owned()));
     }
-    write.has_skipped |= !renews;
     if renews {
         write.drop_entries(write.store().visible(found).collect::<Vec<_>>());
         write.put(cell, &first)?;
+    } else {
+        write.skip(cell, &[]);
     }
     Ok(())
 }

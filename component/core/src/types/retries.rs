@@ -6,6 +6,7 @@
 //! of the replicated state, so replicas that decide concurrently agree.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use super::counter;
 use super::once::{self, REMEMBERED_MS};
@@ -13,15 +14,18 @@ use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::DotSet;
 use crate::refusal::Refusal;
-use crate::store::{EntryRef, Store, Write};
+use crate::store::{EntryRef, RetriedRequest, Store, Write};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
 use crate::values::payload::expiry::{Expiry, of_target, target_of};
-use crate::values::payload::request::{Effect, Overwritten, Recorded};
+use crate::values::payload::request::{Effect, Overwritten, Recorded, Skipped};
 
 /// Attempts that are further apart are separate writes: the key may have expired, by a clock that
 /// is ahead, and be in use again.
 const CONCURRENT_MS: u64 = REMEMBERED_MS - 3_600_000;
+
+/// Clocks may be wrong about the order of attempts that are this close.
+const SIMULTANEOUS_MS: u64 = 2_000;
 
 /// One replica's execution of a request.
 struct Attempt {
@@ -34,6 +38,9 @@ struct Attempt {
 
 /// The attempts of one request, at least two, earliest first.
 pub struct Retried(Vec<Attempt>);
+
+/// A cell and, in a set, an element.
+type ItemRef<'s> = (Cell, &'s [u8]);
 
 /// A copy of an increment that must stop counting.
 pub struct Cancellation {
@@ -63,9 +70,21 @@ impl Attempt {
         store.entries_within(record.writer, self.first_seq(), record.seq.0).filter(move |it| store.dot(*it) != record)
     }
 
-    /// Whether it has made an entry for each value in the request, as far as its record shows.
-    fn has_written_all(&self, other: &Self) -> bool {
-        (self.record.writer.has_generations() && !self.effect.has_skipped()) || self.effect.0 >= other.effect.0
+    /// Whether it has made an entry for an item that `other` has written. It has not if it found
+    /// the value in place. Records of older formats do not say so, but show how many entries were
+    /// made.
+    fn has_written(&self, (cell, element): &ItemRef<'_>, other: &Self, is_later: bool) -> bool {
+        match self.record.writer.has_generations() {
+            _ if !may_skip(cell.leaf) => true,
+            true => !self.effect.may_have_skipped(Skipped::new(cell, element)),
+            false => is_later || self.effect.0 >= other.effect.0,
+        }
+    }
+
+    /// The names under which another request would list this attempt's entries in an item.
+    fn dots_in(&self, (cell, element): &ItemRef<'_>) -> RangeInclusive<Overwritten> {
+        let entry = |seq| Overwritten::new(cell, element, Dot { seq: Seq(seq), ..self.record });
+        entry(self.first_seq())..=entry(self.record.seq.0)
     }
 
     /// Whether it arrived after its writer was folded, so that no sum includes it.
@@ -93,7 +112,7 @@ fn fate(store: &Store, counter: &Cell, increment: Dot) -> Fate {
 }
 
 /// The item that an entry belongs to, and whether the entry is a statement of its deadline.
-fn item_of(store: &Store, entry: EntryRef) -> ((Cell, &[u8]), bool) {
+fn item_of(store: &Store, entry: EntryRef) -> (ItemRef<'_>, bool) {
     let (cell, payload) = (store.cell_of(entry), store.payload(entry));
     match (cell.leaf == DataType::Expiry).then(|| of_target(target_of(payload))).flatten() {
         Some((leaf, element)) => ((Cell { leaf, ..cell.clone() }, element), true),
@@ -108,13 +127,16 @@ fn may_skip(leaf: DataType) -> bool {
 }
 
 impl Retried {
-    /// The requests that need attention, with their keys. Their stale entries are removed: like the
-    /// collection of expired entries, that makes no dot and needs no frame.
+    /// The requests that need attention. Their stale entries are removed: like the collection of
+    /// expired entries, that makes no dot and needs no frame.
     pub fn take_due(store: &mut Store) -> Vec<(String, Self)> {
         let keys = store.take_retried_keys().into_iter();
         let due: Vec<_> =
             keys.flat_map(|key| Self::all(store, &key).into_iter().map(move |it| (key.clone(), it))).collect();
-        due.iter().for_each(|(key, retried)| retried.watch(store, key));
+        for (key, retried) in &due {
+            let request = RetriedRequest { first: retried.first(), key: key.clone() };
+            retried.0.iter().for_each(|attempt| store.watch_attempt(&request, attempt.record, &attempt.effect));
+        }
         for (_, retried) in &due {
             store.remove(retried.stale_values(store));
             store.remove(retried.stale_statements(store));
@@ -139,17 +161,22 @@ impl Retried {
         requests.into_iter().filter(|(_, attempts)| attempts.len() > 1).map(|(_, attempts)| Self(attempts)).collect()
     }
 
-    /// Has the store watch the attempts.
-    fn watch(&self, store: &mut Store, key: &str) {
-        self.0.iter().for_each(|attempt| store.watch_attempt(key, attempt.record, &attempt.effect));
-        self.0[1..].iter().for_each(|retry| store.note_retry(&retry.effect, self.0[0].stamp));
+    fn first(&self) -> (Stamp, Dot) {
+        (self.0[0].stamp, self.0[0].record)
     }
 
-    /// Whether an attempt's entry was replaced only because an older request was retried after it.
-    /// Two writes can be retried in the opposite order, and must not then remove each other.
-    fn was_reordered(&self, store: &Store, attempt: &Attempt, (cell, element): &(Cell, &[u8])) -> bool {
-        let entry = |seq| Overwritten::new(cell, element, Dot { seq: Seq(seq), ..attempt.record });
-        store.was_overwritten_by_older(entry(attempt.first_seq())..=entry(attempt.record.seq.0), self.0[0].stamp)
+    /// Whether `attempt` has lost its value only because an older request was retried after it, so
+    /// that `copy` must stay. Two writes can be retried in the opposite order, and must not then
+    /// remove each other. A much later copy is part of such a cycle only if it has overwritten the
+    /// older request in turn.
+    fn was_reordered(&self, store: &Store, attempt: &Attempt, copy: &Attempt, item: &ItemRef<'_>) -> bool {
+        let is_later = copy.stamp.time().since_ms(attempt.stamp.time()) > SIMULTANEOUS_MS;
+        let has_overwritten = |other: &RetriedRequest| {
+            let mut attempts = Self::all(store, &other.key).into_iter().flat_map(|retried| retried.0);
+            attempts.any(|it| copy.effect.overwritten().any(|entry| it.dots_in(item).contains(&entry)))
+        };
+        let mut others = store.overwriting_retries(attempt.dots_in(item));
+        others.any(|other| other.first < self.first() && (!is_later || has_overwritten(other)))
     }
 
     /// The values whose counterpart in another attempt has been removed or overwritten.
@@ -160,20 +187,16 @@ impl Retried {
         };
         let values: Vec<_> = self.0.iter().map(values).collect();
         let live: Vec<BTreeSet<_>> = values.iter().map(|all| all.iter().map(|(item, _)| item).collect()).collect();
+        let is_value = |cell: &Cell| (cell.has_value() && !cell.leaf.is_counter()) || cell.leaf == DataType::Catalog;
         let mut stale = DotSet::default();
         for (index, attempt) in self.0.iter().enumerate() {
-            for (item, dot) in &values[index] {
-                let leaf = item.0.leaf;
+            for (item, dot) in values[index].iter().filter(|((cell, _), _)| is_value(cell)) {
                 let has_lost_it = |(number, other): (usize, &Attempt)| {
-                    // An earlier attempt that found the value in place says nothing about this one.
-                    let has_written = number > index || !may_skip(leaf) || other.has_written_all(attempt);
-                    // A retry that has overwritten nothing cannot have taken another request's place.
-                    let may_be_swapped = number > index || attempt.effect.overwritten().next().is_some();
-                    let is_swapped = may_be_swapped && self.was_reordered(store, other, item);
-                    has_written && !live[number].contains(item) && !is_swapped
+                    !live[number].contains(item)
+                        && other.has_written(item, attempt, number > index)
+                        && !self.was_reordered(store, other, attempt, item)
                 };
-                let is_value = (item.0.has_value() && !leaf.is_counter()) || leaf == DataType::Catalog;
-                if is_value && self.0.iter().enumerate().any(has_lost_it) {
+                if self.0.iter().enumerate().any(has_lost_it) {
                     stale.insert(*dot);
                 }
             }
@@ -182,7 +205,8 @@ impl Retried {
     }
 
     /// The statements that must not apply any more, as far as no entry depends on them: those whose
-    /// value is gone, and those with which a retry would override a TTL set after the first attempt.
+    /// value is gone, and those with which a retry would override a TTL set after the first
+    /// attempt.
     fn stale_statements(&self, store: &Store) -> DotSet {
         let mut stale = DotSet::default();
         for attempt in &self.0 {
@@ -268,7 +292,10 @@ impl Cancellation {
         write.put(&counter.repeats(), &repeat.payload())?;
         let (store, writer) = (write.store(), repeat.up_to.writer);
         let is_whole_total = |(entry, total)| store.dot(entry) == repeat.up_to && total == repeat.total;
+        // An expired total waits for collection, with the statement that other totals may need.
+        let is_visible = store.find(counter).is_some_and(|found| store.is_visible(found));
         if *is_deleted
+            && is_visible
             && counter::total_of(store, counter, writer).is_some_and(is_whole_total)
             && store.sums(counter).next().is_none()
         {

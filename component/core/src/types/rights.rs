@@ -57,12 +57,15 @@ fn by_counter(needs: &[Need]) -> BTreeMap<&str, i128> {
     sums
 }
 
-/// Refuses needs for which it is no use to wait.
-pub fn check(store: &Store, needs: &[Need], now: Timestamp) -> Result<(), Refusal> {
+/// Refuses needs for which it is no use to wait. `is_own`: the lease belongs to a request that
+/// waits at this replica, which will spend or return it even if it has ended.
+pub fn check(store: &Store, needs: &[Need], now: Timestamp, is_own: impl Fn(Dot) -> bool) -> Result<(), Refusal> {
+    let is_locked = |lease: &Lease| lease.until < now && !is_own(store.dot(lease.entry));
     for (name, needed) in by_counter(needs) {
-        let rest = left(store, name, |lease| lease.until < now).max(0);
+        let rest = left(store, name, is_locked).max(0);
         if rest < needed {
-            let locked = Some(locked(store, name, now)).filter(|locked| *locked > 0);
+            let locked: i128 = leases(store, name).filter(is_locked).map(|lease| lease.amount).sum();
+            let locked = (locked > 0).then_some(locked);
             let more = locked.map(|locked| {
                 format!("; {locked} more are locked by replicas that stopped in the midst of a decrement")
             });

@@ -17,8 +17,10 @@ const ADDED: u8 = 1;
 pub fn add(write: &mut Write<'_>, cell: &Cell, elements: &[String], renews: bool) -> Result<(), Refusal> {
     for element in elements {
         match cell.leaf {
-            DataType::GSet if !renews && !observed(write.store(), cell, element).is_empty() => write.has_skipped = true,
-            _ if is_finally_removed(write.store(), cell, element) => write.has_skipped = true,
+            DataType::GSet if !renews && !observed(write.store(), cell, element).is_empty() => {
+                write.skip(cell, element.as_bytes())
+            }
+            _ if is_finally_removed(write.store(), cell, element) => write.skip(cell, element.as_bytes()),
             DataType::RwSet | DataType::TwoPSet => state(write, cell, element, ADDED)?,
             _ => write.replace(cell, element.as_bytes())?,
         }

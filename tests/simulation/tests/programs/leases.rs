@@ -239,3 +239,19 @@ fn after_a_restart_of_the_broker_all_sell_again_though_one_is_dead() {
     world.pass(500);
     assert_eq!(living.map(|node| world.sell(node, 1)), [200; 3]);
 }
+
+#[test]
+fn a_decrement_is_not_rejected_because_its_own_lease_has_ended() {
+    // A lease ends with the awake period in which it was taken, which may be before its request
+    // does.
+    for (offset_ms, events) in (0..20).flat_map(|step| (0..8).map(move |events| (step * 500, events))) {
+        let (mut world, [seller, _]) = shop(0, plan(), 4);
+        assert_eq!(world.sell(seller, 1), 200);
+        world.pass(offset_ms);
+        let ticket = world.send(seller, by(-3));
+        (0..events).for_each(|_| _ = world.step(u64::MAX));
+        world.cluster.disconnect(seller);
+        let status = world.status_of(ticket);
+        assert!(matches!(status, 200 | 503), "{status} at {offset_ms} ms after {events} events");
+    }
+}

@@ -227,3 +227,22 @@ fn an_invocation_is_signed_for_its_region() {
     world.reply(a, &call, Ok(reply(307, "/elsewhere")));
     assert_eq!(world.next_call().1.url, call.url, "a signed request has followed a redirect");
 }
+
+#[test]
+fn a_write_that_was_applied_before_its_deadline_is_done_although_a_later_attempt_is_rejected() {
+    let (mut world, [combiner, a]) = World::new(1, plan());
+    let write = json!({ "type": "gcounter", "key": "fired", "increment": 1, "expires_at": world.cluster.now + 3_000 });
+    world.write(a, define("t", 1, ("write", json!([write, change("gcounter", "permanent", 1)]))));
+    world.pass(1_000);
+    world.write(a, reach());
+    world.until("the combiner has acted", |world| world.has_written(combiner));
+    world.cluster.stall(combiner);
+    world.pass(LONG_MS);
+    assert_eq!(world.read(a, "/v1/triggers/t")["state"], "retrying");
+    world.thaw(combiner);
+    world.pass(LONG_MS);
+    for node in [combiner, a] {
+        assert_eq!(world.read(node, "/v1/triggers/t")["state"], "done");
+        assert_eq!(world.count(node, "permanent"), 1);
+    }
+}

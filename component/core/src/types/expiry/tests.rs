@@ -1,6 +1,8 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::ids::dot::{Seq, WriterId};
+use crate::ids::observed::Observed;
 use crate::types::site::Site;
 
 const START: u64 = 1_800_000_000_000;
@@ -213,7 +215,7 @@ fn a_first_ttl_covers_the_totals_of_other_writers_and_concurrent_ones() {
     assert!(Uncovered::find(&right.store, &key).is_none());
     right.take(&left);
     let uncovered = Uncovered::find(&right.store, &key).expect("the new total has missed the TTL");
-    let mut write = Write::begin(&mut right.store, crate::ids::dot::WriterId(2), usize::MAX);
+    let mut write = Write::begin(&mut right.store, WriterId(2), usize::MAX);
     uncovered.cover(&mut write, &key).unwrap();
     write.commit();
     set_clocks([&mut left, &mut right], 10_000);
@@ -302,7 +304,8 @@ fn fields_of_a_map_end_one_by_one() {
 }
 
 proptest! {
-    /// Whoever hears of what, and in which order: once all have met after the last end, all is gone everywhere.
+    /// Whoever hears of what, and in which order: once all have met after the last end, all is gone
+    /// everywhere.
     #[test]
     fn nothing_that_ended_stays(steps in prop::collection::vec((0..3_usize, 0..4_u8, 1..30_u64), 1..30)) {
         let mut sites = [Site::new(1), Site::new(2), Site::new(3)].map(|site| at(site, 0));
@@ -330,4 +333,80 @@ proptest! {
         first.set_time(Timestamp(START + 100_000));
         prop_assert_eq!(first.store.entry_count(), 0);
     }
+}
+
+#[test]
+fn a_cover_that_arrives_before_its_total_is_kept() {
+    let counter = DataType::GCounter;
+    let (mut writer, mut late) = pair(counter, &[]);
+    let total = writer.run(counter, r#"{"increment":5}"#).unwrap();
+    let mut other = at(Site::new(3), 0);
+    other.take(&writer);
+    let ttl = other.run(counter, r#"{"increment":1,"expires_in":10}"#).unwrap();
+    late.store.join(&other.store.extract(&ttl));
+    run(&mut late, counter, r#"{"increment":1}"#);
+    late.store.join(&writer.store.extract(&total));
+    assert_eq!(late.read(counter).as_deref(), Some("7"));
+    set_clocks([&mut late], 10_000);
+    assert_eq!(late.read(counter), None);
+}
+
+/// Two sites that do not know yet whether older versions are members.
+fn undecided_pair() -> [Site; 2] {
+    [1, 2].map(|number| {
+        let writer = WriterId::fresh(Timestamp(START), &mut || number << 32).with_generations();
+        let mut site = at(Site::new(writer.0), 0);
+        site.store.ttl_format = TtlFormat::Undecided;
+        site
+    })
+}
+
+#[test]
+fn a_plain_statement_of_a_bootstrapping_replica_keeps_other_totals_expiring() {
+    let (counter, [mut left, mut right]) = (DataType::GCounter, undecided_pair());
+    run(&mut left, counter, r#"{"increment":5,"expires_in":4}"#);
+    right.take(&left);
+    set_clocks([&mut left, &mut right], 100);
+    run(&mut right, counter, r#"{"increment":1,"expires_in":1}"#);
+    set_clocks([&mut left, &mut right], 1_100);
+    assert_eq!(Site::agree(&mut left, &mut right, counter), None);
+}
+
+#[test]
+fn a_bootstrapping_replica_defers_a_ttl_that_it_could_not_apply_to_all_totals() {
+    let (counter, [mut left, mut right]) = (DataType::GCounter, undecided_pair());
+    run(&mut left, counter, r#"{"increment":5}"#);
+    right.take(&left);
+    assert_eq!(right.run(counter, r#"{"increment":1,"expires_in":1}"#), Err(Refusal::NotYet));
+    assert_eq!(right.read(counter).as_deref(), Some("5"));
+}
+
+#[test]
+fn an_observed_deletion_leaves_the_deadline_to_the_totals_that_it_spares() {
+    let counter = DataType::GCounter;
+    let (mut left, mut right) = pair(counter, &[r#"{"increment":1,"expires_in":10}"#]);
+    let observed = Observed { writers: [(WriterId(1), Seq(2))].into(), ..Observed::default() };
+    let mut other = at(Site::new(3), 0);
+    run(&mut other, counter, r#"{"increment":5}"#);
+    right.take(&other);
+    let key = (Cell::of_key("key", counter), Vec::new());
+    let uncovered = Uncovered::find(&right.store, &key).expect("the total has missed the TTL");
+    let mut write = Write::begin(&mut right.store, WriterId(2), usize::MAX);
+    uncovered.cover(&mut write, &key).unwrap();
+    write.commit();
+    set_clocks([&mut left, &mut right], 10_000);
+    right.run_observing(counter, r#"{"delete":true}"#, Some(&observed)).unwrap();
+    assert_eq!(Site::agree(&mut left, &mut right, counter), None);
+}
+
+#[test]
+fn a_bootstrapping_replica_does_not_replace_its_own_expired_total() {
+    let (counter, [mut left, mut right]) = (DataType::GCounter, undecided_pair());
+    run(&mut left, counter, r#"{"increment":5,"expires_in":1}"#);
+    right.take(&left);
+    set_clocks([&mut left, &mut right], 100);
+    run(&mut right, counter, r#"{"increment":1,"expires_in":60}"#);
+    set_clocks([&mut left, &mut right], 1_100);
+    assert_eq!(left.run(counter, r#"{"increment":2}"#), Err(Refusal::NotYet));
+    assert_eq!(Site::agree(&mut left, &mut right, counter).as_deref(), Some("6"));
 }

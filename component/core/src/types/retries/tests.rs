@@ -108,3 +108,52 @@ fn two_writes_retried_in_the_opposite_order_do_not_remove_each_other() {
         assert_eq!(settle(&mut active, &mut cut_off, data_type).as_deref(), Some(expected));
     }
 }
+
+#[test]
+fn opposite_retries_within_one_millisecond_do_not_remove_each_other() {
+    let (register, [mut left, mut right]) = (DataType::MvRegister, sites(true));
+    left.stamp = right.stamp;
+    for (site, operations) in
+        [(&mut left, [r#"{"set":1}"#, r#"{"set":2}"#]), (&mut right, [r#"{"set":2}"#, r#"{"set":1}"#])]
+    {
+        operations.into_iter().for_each(|operation| site.run_once(register, operation));
+    }
+    let value = settle(&mut left, &mut right, register);
+    assert!(matches!(value.as_deref(), Some("[1]" | "[2]")), "{value:?}");
+}
+
+#[test]
+fn a_late_retry_does_not_restore_a_value_that_another_retry_overwrote() {
+    let (register, [mut first, mut second]) = (DataType::MvRegister, sites(true));
+    first.run_once(register, r#"{"set":1}"#);
+    second.run_once(register, r#"{"set":2}"#);
+    second.run_once(register, r#"{"set":1}"#);
+    second.run(register, r#"{"delete":true}"#).unwrap();
+    assert_eq!(settle(&mut first, &mut second, register), None);
+    let mut late = Site::new(WriterId::fresh(second.stamp.time(), &mut || 3 << 32).with_generations().0);
+    late.stamp = Stamp::at(second.stamp.time().plus_ms(60_000));
+    late.run(register, r#"{"set":0}"#).unwrap();
+    late.run_once(register, r#"{"set":2}"#);
+    assert_eq!(settle(&mut late, &mut second, register), None);
+}
+
+#[test]
+fn a_skipped_element_does_not_protect_the_others_of_its_request() {
+    let (set, [mut first, mut second]) = (DataType::GSet, sites(true));
+    first.run(set, r#"{"add":[1]}"#).unwrap();
+    first.run_once(set, r#"{"add":[1,2]}"#);
+    first.run(set, r#"{"delete":true}"#).unwrap();
+    second.run_once(set, r#"{"add":[1,2]}"#);
+    assert_eq!(settle(&mut first, &mut second, set).as_deref(), Some("[1]"));
+}
+
+#[test]
+fn a_retry_that_wrote_nothing_does_not_remove_the_first_attempt() {
+    let (register, [mut first, mut stale]) = (DataType::MaxRegister, sites(true));
+    first.run(register, r#"{"set":100}"#).unwrap();
+    stale.take(&first);
+    first.run(register, r#"{"delete":true}"#).unwrap();
+    first.run_once(register, r#"{"set":7}"#);
+    stale.run_once(register, r#"{"set":7}"#);
+    assert_eq!(settle(&mut first, &mut stale, register).as_deref(), Some("7"));
+}

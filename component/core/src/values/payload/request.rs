@@ -64,23 +64,46 @@ impl Overwritten {
     }
 }
 
+/// The hash of an item for which a request made no entry, because the value was already there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Skipped(u32);
+
+/// The most skipped items that a record names. Beyond that, it says only that there were some.
+const SKIPPED_MAX: usize = 64;
+
+impl Skipped {
+    /// The item in this cell. `element` is empty outside sets.
+    pub fn new(cell: &Cell, element: &[u8]) -> Self {
+        // The lower half is as good as the whole.
+        Self(hash([&cell.hash().to_be_bytes()[..], element]) as u32)
+    }
+
+    fn text(self) -> String {
+        format!("{:x}", self.0)
+    }
+}
+
 impl Effect {
-    /// Adds the overwritten entries, and whether the request has skipped a value that was already
-    /// there. Both are stored as a counter of type 0, which members of older formats ignore.
-    pub fn with_overwritten(mut self, entries: &[Overwritten], has_skipped: bool) -> Self {
-        if !entries.is_empty() || has_skipped {
-            let texts: Vec<String> = entries.iter().map(|it| format!("{:08x}{:x}", it.hash, it.seq)).collect();
-            self.1.push(Added(texts.join(" "), Vec::new(), 0, 0, has_skipped.into(), None));
+    /// Adds the overwritten entries and the skipped items. They are stored as the name and the path
+    /// of a counter of type 0, which members of older formats ignore. Its amount is 1 if any item
+    /// was skipped.
+    pub fn with_items(mut self, overwritten: &[Overwritten], skipped: &[Skipped]) -> Self {
+        if !overwritten.is_empty() || !skipped.is_empty() {
+            let texts: Vec<String> = overwritten.iter().map(|it| format!("{:08x}{:x}", it.hash, it.seq)).collect();
+            let named = if skipped.len() <= SKIPPED_MAX { skipped } else { &[] };
+            let path = named.iter().map(|item| item.text()).collect();
+            self.1.push(Added(texts.join(" "), path, 0, 0, (!skipped.is_empty()).into(), None));
         }
         self
     }
 
-    /// Whether the request has skipped a value. Older formats do not record it.
-    pub fn has_skipped(&self) -> bool {
-        self.1.iter().any(|added| added.2 == 0 && added.4 != 0)
+    /// Whether the request may have skipped this item. Older formats do not record it.
+    pub fn may_have_skipped(&self, item: Skipped) -> bool {
+        let mut notes = self.1.iter().filter(|added| added.2 == 0 && added.4 != 0);
+        notes.any(|Added(_, named, ..)| named.is_empty() || named.contains(&item.text()))
     }
 
-    /// The inverse of [`Self::with_overwritten`].
+    /// The entries that the request has overwritten.
     pub fn overwritten(&self) -> impl Iterator<Item = Overwritten> + '_ {
         let texts = self.1.iter().filter(|added| added.2 == 0).flat_map(|added| added.0.split(' '));
         texts.filter_map(|text| {
