@@ -11,6 +11,7 @@
 
 mod access;
 mod checks;
+mod entries;
 mod expiry;
 mod faults;
 mod item;

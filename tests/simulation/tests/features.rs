@@ -1,6 +1,8 @@
 //! All features at once, against the reference model in `src/features`. `DAYFLY_SEEDS` and
 //! `DAYFLY_FIRST_SEED` select the seeds, as in `random.rs`. `DAYFLY_TELL=1` prints every frame.
 
+use std::path::Path;
+
 use dayfly_core::cell::DataType;
 use dayfly_simulation::features::{Situation, run_seeds};
 
@@ -11,7 +13,9 @@ fn combined_features_match_the_reference_model() {
     let (first, count) = (number("DAYFLY_FIRST_SEED").unwrap_or(0), number("DAYFLY_SEEDS").unwrap_or(200));
     let report = run_seeds(first..first + count, None);
     println!("{report}");
-    assert!(report.violations.is_empty(), "broken rules: {:?}", report.violations.keys());
+    let histories = Path::new(env!("CARGO_TARGET_TMPDIR")).join("features");
+    report.save_histories(&histories).unwrap();
+    assert!(report.violations.is_empty(), "broken rules: {:?}; see {}", report.violations.keys(), histories.display());
     if count >= 200 {
         assert_eq!(report.missing_situations(), []);
         assert_eq!(report.exact_reads.len(), DataType::ALL.len(), "some type was never read");

@@ -2,6 +2,7 @@
 //! an earlier component. `DAYFLY_FIRST_SEED` selects the seeds, and a tenth of `DAYFLY_SEEDS` run.
 
 use std::env;
+use std::path::Path;
 
 use anyhow::{Result, ensure};
 use dayfly_core::config::Config;
@@ -13,27 +14,19 @@ use dayfly_engine::{Instance, Runtime, VirtualClock, contract};
 use dayfly_tests::chance::Chance;
 use dayfly_tests::component::{SteppedWorld, from_config, from_receipt, from_request, to_effects};
 use dayfly_tests::life::{Life, Maker, Started};
-use dayfly_tests::simulation::features::{Rule, Situation, run_seeds};
+use dayfly_tests::simulation::features::{Situation, run_seeds};
 
 use crate::cluster::Side;
 use crate::earlier::Earlier;
-
-/// Seeds that show an open fault of the product. Each must still fail, so a fix has to remove it.
-///
-/// Seed 19: soon after the upgrade, a replica that is cut off sets a TTL on a counter, and another
-/// writer's total outlives the deadline. See "Known faults" in `docs/guarantees.md`.
-const KNOWN_FAULTS: [(u64, Rule); 1] = [(19, Rule::AbsentAfterDeadline)];
 
 /// Runs random clusters that are upgraded from `earlier`, and checks them against the model.
 pub fn all_features(earlier: &Earlier) -> Result<()> {
     let number = |variable: &str, default: u64| env::var(variable).map_or(Ok(default), |text| text.parse());
     let (first, count) = (number("DAYFLY_FIRST_SEED", 0)?, number("DAYFLY_SEEDS", 200)?.div_ceil(10));
     let report = run_seeds(first..first + count, Some(&EarlierMaker(earlier.runtime(Side::Earlier)?)));
-    let broken = report.violations.iter().flat_map(|(rule, seeds)| seeds.keys().map(|seed| (*seed, *rule)));
-    let known = KNOWN_FAULTS.into_iter().filter(|(seed, _)| (first..first + count).contains(seed));
-    let (broken, known): (Vec<_>, Vec<_>) = (broken.collect(), known.collect());
-    ensure!(broken == known, "the violations differ from the known faults {known:?}: {report}");
-    println!("known faults that remain: {known:?}");
+    let histories = Path::new(env!("CARGO_TARGET_TMPDIR")).join("features-upgraded");
+    report.save_histories(&histories)?;
+    ensure!(report.violations.is_empty(), "{report}");
     let was_tested = report.situations.contains_key(&Situation::ReadOfTtlFromMixedCluster);
     ensure!(count < 20 || was_tested, "no TTL outlasted an upgrade: {report}");
     Ok(())

@@ -66,9 +66,14 @@ impl Scenario<'_> {
             if result.is_ok()
                 && is_whole_key
                 && !value.is_null()
+                && !judge.may_be_cancelled(value)
                 && !judge.allows_deadline(&fates, deadline.unwrap_or(NEVER))
             {
                 result = Err((Rule::ReportedDeadline, None));
+            }
+            // A replica merges attempts only once it has bootstrapped (Retries 3).
+            if matches!(result, Err((Rule::RemovalCoversRetries, _))) && !self.members[node.0].is_complete {
+                continue;
             }
             if let Err((rule, write)) = result {
                 let requests = |events: EventSet| -> Vec<usize> {

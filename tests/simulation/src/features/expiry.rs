@@ -2,7 +2,7 @@
 
 use dayfly_core::cell::DataType;
 
-use super::item::{Judge, NEVER};
+use super::item::{Event, Judge, NEVER};
 use super::key::is_counter;
 use super::knowledge::EventSet;
 
@@ -16,6 +16,22 @@ impl Judge<'_> {
 
     fn is_before_deadline(&self, event: usize, ttl: usize) -> bool {
         self.event(event).clock < self.item.deadline(ttl)
+    }
+
+    /// Whether the event may count as made before the deadline. Its own clock may be ahead of that
+    /// of the replica which first has both (rule 6).
+    fn may_precede_deadline(&self, event: usize, ttl: usize) -> bool {
+        let Event { at, seen, .. } = self.event(event);
+        let is_under_ttl = |write| self.event(write).seen.may.has(ttl) && self.is_before_deadline(write, ttl);
+        let under_ttl = (self.item.writes & self.known.may).filter(is_under_ttl) | EventSet::of(ttl);
+        self.is_before_deadline(event, ttl) || (*at < self.item.deadline(ttl) && !seen.must.contains(under_ttl))
+    }
+
+    /// Whether the event may count as made after the deadline. Its own clock may be behind that of
+    /// a replica which has already started the next generation (rule 2).
+    fn may_follow_deadline(&self, event: usize, ttl: usize) -> bool {
+        let writes = (self.event(event).seen.may & self.item.writes) | EventSet::of(event);
+        writes.any(|write| !self.is_before_deadline(write, ttl))
     }
 
     /// Whether each of two TTLs was set before the deadline of the other.
@@ -38,7 +54,7 @@ impl Judge<'_> {
         let clock = self.known.may.iter().map(|event| self.event(event).clock).fold(self.clock, u64::max);
         self.ttls().any(|ttl| {
             self.item.deadline(ttl) <= clock
-                && self.is_before_deadline(write, ttl)
+                && self.may_precede_deadline(write, ttl)
                 && !self.is_replaced(ttl, write)
                 && !self.is_deleted_before(ttl, write)
                 && !self.is_ignored(ttl, write)
@@ -49,20 +65,56 @@ impl Judge<'_> {
     fn rescues(&self, event: usize, ttl: usize, write: usize) -> bool {
         (self.event(event).delivered_at.min(self.clock) + self.limits.skew_ms).saturating_sub(GRACE_MS)
             <= self.item.deadline(ttl)
-            || self.event(event).node == self.event(write).node
+            || event == write
             || self.event(write).seen.must.has(event)
     }
 
-    /// Whether a shorter TTL may have run out before any replica had it together with `ttl` (rule 4).
+    /// Whether a shorter TTL may have run out before any replica had it together with `ttl` (rule
+    /// 4).
     fn may_expire_unnoticed(&self, shorter: usize, ttl: usize) -> bool {
-        let event = self.event(shorter);
-        self.item.deadline(shorter) < self.item.deadline(ttl) && !event.seen.must.has(ttl) && !event.met.has(ttl)
+        self.item.deadline(shorter) < self.item.deadline(ttl)
+            && !self.event(shorter).met.contains(self.carriers(ttl, shorter))
+    }
+
+    /// Whether `shorter` may have expired and been freed or overwritten before it met `longer`
+    /// (rule 4).
+    fn may_be_gone_first(&self, shorter: usize, longer: usize) -> bool {
+        let carriers = self.carriers(longer, shorter).iter();
+        let delivered_at = carriers.map(|it| self.event(it).delivered_at).fold(0, u64::max).min(self.clock);
+        let is_overwritten = !self.item.address.leaf.merges_entries()
+            && (self.item.writes & self.known.may).any(|write| {
+                let seen = self.event(write).seen;
+                !self.is_before_deadline(write, shorter)
+                    && seen.may.has(shorter)
+                    && !seen.must.contains(self.carriers(longer, shorter))
+            });
+        self.may_expire_unnoticed(shorter, longer)
+            && (is_overwritten || self.item.deadline(shorter) + GRACE_MS < delivered_at + self.limits.skew_ms)
     }
 
     /// Whether the claim to an `ivar` may have expired with an earlier one before `later` was made.
     fn may_have_lost_claim(&self, claim: usize, later: usize) -> bool {
         self.item.address.leaf == DataType::IVar
-            && self.ttls().any(|ttl| self.is_before_deadline(claim, ttl) && !self.is_before_deadline(later, ttl))
+            && self.attempts(claim).any(|claim| {
+                self.ttls().any(|ttl| self.may_precede_deadline(claim, ttl) && !self.is_before_deadline(later, ttl))
+            })
+    }
+
+    /// Whether `other` may have been replaced in turn before it met `ttl`, by a TTL that then had
+    /// no effect (rule 4).
+    fn may_lapse_unnoticed(&self, other: usize, ttl: usize) -> bool {
+        let rivals = (self.ttls() - self.attempts(other)).filter(|next| next != ttl && !self.outranks(other, next));
+        !self.carriers(ttl, other).is_empty()
+            && rivals.any(|next| self.may_expire_unnoticed(next, ttl) || self.may_be_ignored(next))
+    }
+
+    /// The writes that may keep `ttl` in force, because they do not know that `other` has replaced
+    /// it.
+    fn carriers(&self, ttl: usize, other: usize) -> EventSet {
+        ((self.item.writes & self.known.may) - EventSet::of(other)).filter(|write| {
+            let seen = self.event(write).seen;
+            (write == ttl || seen.may.has(ttl)) && !seen.must.has(other) && !self.event(other).seen.must.has(write)
+        })
     }
 
     /// Whether another TTL certainly took the place of `ttl` before its deadline (rules 4 and 5).
@@ -72,13 +124,17 @@ impl Judge<'_> {
                 && self.outranks(other, ttl)
                 && !self.may_have_lost_claim(other, ttl)
                 && !self.may_expire_unnoticed(other, ttl)
+                && !self.may_lapse_unnoticed(other, ttl)
                 && self.attempts(other).all(|other| {
                     let is_under_other = other == write || self.event(write).seen.must.has(other);
+                    let is_only_successor =
+                        self.event(other).seen.must.has(ttl) && self.carriers(ttl, other).is_empty();
                     self.known.must.has(other)
                         && self.overlaps(other, ttl)
+                        && !self.may_follow_deadline(other, ttl)
                         && self.rescues(other, ttl, write)
                         && (self.item.deadline(ttl) <= self.item.deadline(other) || !self.may_be_ignored(other))
-                        && (!self.may_be_removed(other) || (is_under_other && self.event(other).seen.must.has(ttl)))
+                        && (!self.may_be_removed(other) || (is_under_other && is_only_successor))
                 })
         })
     }
@@ -90,6 +146,28 @@ impl Judge<'_> {
             let is_in_force = |other| self.is_before_deadline(other, ttl) && self.is_before_deadline(write, other);
             !self.is_before_deadline(write, ttl) && !seen.must.has(ttl) && (self.item.ttls & seen.may).any(is_in_force)
         })
+    }
+
+    /// Whether a replica that did not know this deadline may have written after it, to a value that
+    /// began before it as a new generation without a TTL (rule 4).
+    fn may_be_ignored_without_ttl(&self, ttl: usize) -> bool {
+        let writes = self.item.writes & self.known.may;
+        // A replica that has seen the TTL replaced does not know that others still write under it.
+        let replacements = self.ttls().filter(|other| self.event(other).seen.may.has(ttl));
+        let under_ttl = writes.filter(|it| it == ttl || replacements.any(|other| self.carriers(ttl, other).has(it)));
+        let is_new_generation = |first: usize| {
+            let seen = self.event(first).seen.may & self.item.ttls;
+            self.event(first).deadline.is_none()
+                && self.is_before_deadline(first, ttl)
+                && seen.any(|old| self.may_follow_deadline(first, old))
+        };
+        self.item.address.leaf.merges_entries()
+            && writes.any(|write| {
+                let Event { seen, unexpired, .. } = self.event(write);
+                !self.is_before_deadline(write, ttl)
+                    && !seen.must.contains(under_ttl)
+                    && (unexpired.may & writes).any(is_new_generation)
+            })
     }
 
     /// Whether a replica certainly went on writing under another TTL after this deadline (rule 4).
@@ -127,21 +205,29 @@ impl Judge<'_> {
         let own = if is_counter(self.item.address.leaf) { EventSet::default() } else { EventSet::of(write) };
         (self.item.ttls & (self.known.must | own)).any(|ttl| {
             self.item.deadline(ttl) <= self.clock
-                && self.is_before_deadline(write, ttl)
+                && self.possible_originals(ttl).all(|original| self.is_before_deadline(write, original))
                 && self.covers(ttl, write)
                 && !self.may_survive_in_total(ttl, write)
                 && self.with_rivals(ttl).all(|rival| self.expires(rival, write))
         })
     }
 
+    /// The attempt, and the earlier ones that its replica may have had. With one of those it was
+    /// deduplicated and set no TTL (Retries 2).
+    fn possible_originals(&self, attempt: usize) -> EventSet {
+        (self.event(attempt).attempts & self.event(attempt).seen.may) | EventSet::of(attempt)
+    }
+
     /// Whether the write belongs to the generation whose deadline `ttl` sets (rules 3 and 6).
     fn covers(&self, ttl: usize, write: usize) -> bool {
         let (setter, event) = (self.event(ttl), self.event(write));
         let shared_ttls = setter.unexpired.must & event.unexpired.must & self.item.ttls;
+        let is_in_force =
+            |shared| self.item.deadline(shared) != NEVER && !self.attempts(shared).any(|it| self.may_be_removed(it));
         ttl == write
             || setter.seen.must.has(write)
             || event.seen.must.has(ttl)
-            || shared_ttls.any(|shared| self.item.deadline(shared) != NEVER && !self.may_be_removed(shared))
+            || shared_ttls.any(is_in_force)
             || (self.has_met(ttl, write) && self.with_rivals(ttl).all(|rival| self.has_met(rival, write)))
     }
 
@@ -181,8 +267,9 @@ impl Judge<'_> {
             rivals |= self.attempts(rival);
             rivals |= (self.ttls() - rivals).filter(|other| {
                 let lasts_longer = self.item.deadline(other) > self.item.deadline(rival);
+                let may_outlast = lasts_longer && (may_be_ignored || self.may_be_gone_first(rival, other));
                 (self.overlaps(other, rival) || self.may_continue_past(other, rival))
-                    && ((may_be_ignored && lasts_longer) || !self.outranks(rival, other))
+                    && (may_outlast || !self.outranks(rival, other))
             });
         }
         rivals
@@ -190,12 +277,32 @@ impl Judge<'_> {
 
     /// Whether the write has expired if `ttl` applies.
     fn expires(&self, ttl: usize, write: usize) -> bool {
-        let may_start_generation = !self.is_before_deadline(write, ttl) && self.event(write).seen.may.has(ttl);
+        let may_start_generation = self.may_follow_deadline(write, ttl) && self.event(write).seen.may.has(ttl);
         let may_lose_ttl = ttl != write
             && (self.item.removals & self.known.may).any(|removal| {
-                let seen = self.event(removal).seen;
-                seen.may.has(ttl) && !seen.must.has(write)
+                let Event { seen, unexpired, .. } = self.event(removal);
+                // The read that it observed may have lacked the write because of another removal.
+                let may_be_unobserved = !unexpired.must.has(write)
+                    && (self.item.removals - EventSet::of(removal)).any(|other| self.may_erase(other, write));
+                seen.may.has(ttl) && (!seen.must.has(write) || may_be_unobserved)
             });
-        self.item.deadline(ttl) <= self.clock && !may_start_generation && !may_lose_ttl
+        self.item.deadline(ttl) <= self.clock
+            && !may_start_generation
+            && !may_lose_ttl
+            && !self.may_lose_ttl_with_retry(ttl, write)
+            && !self.may_be_ignored_without_ttl(ttl)
+    }
+
+    /// Whether the TTL may have gone with an attempt whose counterpart was removed or overwritten,
+    /// before it applied to `write` (Retries 3).
+    fn may_lose_ttl_with_retry(&self, ttl: usize, write: usize) -> bool {
+        let events = self.item.all() & self.known.may;
+        let may_be_erased = |carrier: usize| {
+            let others = self.attempts(carrier) - EventSet::of(carrier);
+            let is_erased = |other| events.any(|it| it != carrier && self.may_erase(it, other));
+            !self.event(carrier).seen.must.has(write) && others.any(is_erased)
+        };
+        let carriers = (self.item.writes & events).filter(|it| it == ttl || self.event(it).unexpired.may.has(ttl));
+        ttl != write && (carriers - EventSet::of(write)).any(may_be_erased)
     }
 }

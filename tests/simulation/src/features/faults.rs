@@ -267,6 +267,7 @@ impl Scenario<'_> {
             let until = fault_ends.fold(end.min(self.cluster.now + interval_ms), u64::min);
             self.widen_upper_bounds();
             while self.cluster.step(until)? {
+                self.trace_entries();
                 self.repeat_held_requests()?;
             }
             self.compare_replicas()?;
@@ -313,10 +314,13 @@ impl Scenario<'_> {
             }
         }
         let living = self.cluster.living();
+        // A confirmed frame is not in the inboxes while it waits for a combiner that has stalled.
+        let has_stall = self.members.iter().any(|member| matches!(member.fault, Some((Fault::Stall, _))));
+        let is_direct = !self.is_lossy && !(has_stall && self.cluster.plan.config.combine_above < MAX_REPLICAS as u32);
         for (index, item) in self.items.iter_mut().enumerate() {
             let must = |node: &NodeId| self.members[node.0].known[index].must;
             for (number, event) in item.events.iter_mut().enumerate() {
-                let is_confirmed = self.members[event.node.0].is_confirmed && !self.is_lossy;
+                let is_confirmed = self.members[event.node.0].is_confirmed && is_direct;
                 if event.delivered_at == NEVER && (is_confirmed || living.iter().all(|node| must(node).has(number))) {
                     event.delivered_at = now;
                 }

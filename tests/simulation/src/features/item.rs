@@ -164,13 +164,14 @@ impl<'i> Judge<'i> {
     /// Whether `first` certainly has a lower hybrid logical clock than `second`, whichever of their
     /// attempts count.
     pub fn precedes(&self, first: usize, second: usize) -> bool {
-        self.attempts(first).all(|first| {
-            self.attempts(second).all(|second| {
-                let later = self.event(second);
-                // The logical part of the clock may run a few milliseconds ahead.
-                later.unexpired.must.has(first) || self.event(first).at + self.limits.skew_ms + 20 < later.at
-            })
-        })
+        self.attempts(first).all(|first| self.attempts(second).all(|second| self.precedes_once(first, second)))
+    }
+
+    /// The same for two single attempts.
+    fn precedes_once(&self, first: usize, second: usize) -> bool {
+        let later = self.event(second);
+        // The logical part of the clock may run a few milliseconds ahead.
+        later.unexpired.must.has(first) || self.event(first).at + self.limits.skew_ms + 20 < later.at
     }
 
     pub fn fates(&self) -> Fates {
@@ -232,11 +233,22 @@ impl<'i> Judge<'i> {
         }
         loop {
             let others = (self.item.writes & self.known.may) - group;
-            let successors = others.filter(|other| !(self.event(other).unexpired.may & group).is_empty());
+            let successors = others.filter(|other| group.any(|write| self.may_erase(other, write)));
             if successors.is_empty() {
                 return group;
             }
             successors.iter().for_each(|successor| group |= self.attempts(successor));
+        }
+    }
+
+    /// Whether `event` may have removed or overwritten `write`. Most types keep one entry per
+    /// write, and there a write replaces the expired ones too.
+    pub fn may_erase(&self, event: usize, write: usize) -> bool {
+        let (event, leaf) = (self.event(event), self.item.address.leaf);
+        match event.value {
+            Some(_) if is_counter(leaf) || leaf == DataType::IVar => false,
+            Some(_) if leaf.merges_entries() => event.unexpired.may.has(write),
+            _ => event.seen.may.has(write),
         }
     }
 
@@ -256,7 +268,20 @@ impl<'i> Judge<'i> {
             self.event(removal).unexpired.must.has(write)
                 && self.is_first_attempt(removal)
                 && !self.may_miss_total(removal, write)
+                && !self.may_miss_reordered(removal, write)
         })
+    }
+
+    /// Whether this attempt may have been overwritten by the retry of an older request. That
+    /// request, and what follows it, then miss the other attempts (a limit of "Retries").
+    fn may_miss_reordered(&self, removal: usize, write: usize) -> bool {
+        let (seen, attempts) = (self.event(removal).seen, self.attempts(write));
+        let overwriters = ((seen.may | EventSet::of(removal)) & self.item.writes) - attempts;
+        !seen.must.contains(attempts)
+            && overwriters.any(|retry| {
+                let may_be_older = |first| !attempts.any(|attempt| self.precedes_once(attempt, first));
+                self.may_erase(retry, write) && (self.attempts(retry) - EventSet::of(retry)).any(may_be_older)
+            })
     }
 
     /// The increments that may be concurrent with the removal of a counter.

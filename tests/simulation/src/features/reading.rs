@@ -7,6 +7,7 @@ use dayfly_core::cell::DataType;
 use serde_json::Value;
 
 use super::item::{Fates, Judge, NEVER, OFF, ON};
+use super::key::is_counter;
 use super::knowledge::EventSet;
 use super::report::Rule;
 
@@ -74,7 +75,12 @@ impl Judge<'_> {
             let attempts = self.attempts(retry);
             let overwritten = self.event(retry).unexpired.may - attempts;
             (attempts - EventSet::of(retry)).any(|first| {
-                overwritten.any(|write| self.event(write).seen.may.has(first) || (replicas.len() > 2 && first < write))
+                overwritten.any(|write| {
+                    let other_first = self.event(write).attempts.iter().next().unwrap_or(write);
+                    let crosses =
+                        self.attempts(write).len() > 1 && self.event(other_first).node != self.event(first).node;
+                    self.event(write).seen.may.has(first) || crosses || (replicas.len() > 2 && first < write)
+                })
             })
         })
     }
@@ -128,11 +134,15 @@ impl Judge<'_> {
             }
         }
         if value == 0 && fates.possible.is_empty() {
-            // Cancelled attempts may read 0 (a limit of "Retries").
-            let has_retries = self.item.writes.any(|write| self.attempts(write).len() > 1);
-            return if has_retries { Ok(()) } else { Err((Rule::EmptyCounterIsAbsent, None)) };
+            return if self.may_be_cancelled(value) { Ok(()) } else { Err((Rule::EmptyCounterIsAbsent, None)) };
         }
         if value.is_null() { Ok(()) } else { self.check_possible(fates, self.item.writes) }
+    }
+
+    /// Whether this may be a counter of which only cancelled attempts are left (a limit of
+    /// "Retries").
+    pub fn may_be_cancelled(&self, value: &Value) -> bool {
+        is_counter(self.item.address.leaf) && value == 0 && self.item.writes.any(|write| self.attempts(write).len() > 1)
     }
 
     /// The most likely cause of a wrong sum that cannot be traced to a write.

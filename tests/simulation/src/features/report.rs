@@ -1,9 +1,11 @@
 //! The rules that a run can break, the situations that it should reach, and their counts.
 
 use std::collections::BTreeMap;
-use std::fmt;
+use std::path::Path;
+use std::{fmt, fs, io};
 
-const HISTORIES_PER_RULE: usize = 3;
+/// How many lines of a history are printed, from its end.
+const PRINTED_LINES: usize = 40;
 
 /// A guarantee that the model checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -159,21 +161,34 @@ impl Report {
         }
     }
 
+    /// Replaces the directory with one that has the whole history of each violation.
+    pub fn save_histories(&self, directory: &Path) -> io::Result<()> {
+        if directory.exists() {
+            fs::remove_dir_all(directory)?;
+        }
+        fs::create_dir_all(directory)?;
+        for (rule, seeds) in &self.violations {
+            for (seed, history) in seeds {
+                fs::write(directory.join(format!("{seed}-{rule:?}.txt")), format!("{history}\n"))?;
+            }
+        }
+        Ok(())
+    }
+
     /// The situations that never occurred.
     pub fn missing_situations(&self) -> Vec<Situation> {
         Situation::ALL.into_iter().filter(|situation| !self.situations.contains_key(situation)).collect()
     }
 }
 
-/// Prints the shortest histories for each broken rule, and then the counts.
+/// Prints the end of the shortest history for each broken rule, and then the counts.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (rule, seeds) in &self.violations {
-            let mut seeds: Vec<(&u64, &String)> = seeds.iter().collect();
-            seeds.sort_by_key(|(_, description)| description.len());
-            for (seed, description) in seeds.into_iter().take(HISTORIES_PER_RULE) {
-                writeln!(f, "seed {seed} breaks {rule:?}: {description}\n")?;
-            }
+            let Some((seed, history)) = seeds.iter().min_by_key(|(_, history)| history.len()) else { continue };
+            let lines: Vec<&str> = history.lines().collect();
+            let end = lines[lines.len().saturating_sub(PRINTED_LINES).max(1)..].join("\n");
+            writeln!(f, "seed {seed} breaks {rule:?}: {}\n{end}\n", lines[0])?;
         }
         writeln!(f, "situations: {:?}\nexact reads: {:?}", self.situations, self.exact_reads)?;
         for (rule, seeds) in &self.violations {

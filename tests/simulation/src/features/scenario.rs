@@ -12,6 +12,7 @@ use dayfly_core::http::{Request, Response};
 use serde_json::Value;
 
 use super::checks::Trigger;
+use super::entries::EntryTrace;
 use super::faults::{Checkpoint, Member};
 use super::item::{Item, Judge, Limits, NEVER};
 use super::key::Key;
@@ -61,6 +62,9 @@ pub struct Scenario<'m> {
     pub upgraded_at: u64,
     /// Whether the broker loses frames.
     pub is_lossy: bool,
+    pub entry_trace: Option<EntryTrace>,
+    /// The key of the first violation that concerns one.
+    broken_key: Option<usize>,
     /// What happened, with the key that it concerns, if only one.
     log: Vec<(Option<usize>, String)>,
     started_at: u64,
@@ -87,8 +91,16 @@ pub fn run_seeds(seeds: Range<u64>, earlier: Option<&dyn Maker>) -> Report {
     })
 }
 
+/// A seed that fails runs again, to add the stored entries of its key to the history.
 fn run_seed(seed: u64, earlier: Option<&dyn Maker>) -> Report {
-    let mut scenario = Scenario::new(seed, earlier);
+    let scenario = run_scenario(Scenario::new(seed, earlier));
+    let Some(key) = scenario.broken_key else { return scenario.report };
+    let traced = run_scenario(Scenario { entry_trace: Some(EntryTrace::new(key)), ..Scenario::new(seed, earlier) });
+    assert_eq!(traced.broken_key, Some(key), "seed {seed} is not deterministic");
+    traced.report
+}
+
+fn run_scenario(mut scenario: Scenario<'_>) -> Scenario<'_> {
     match catch_unwind(AssertUnwindSafe(|| scenario.run())) {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {
@@ -97,7 +109,7 @@ fn run_seed(seed: u64, earlier: Option<&dyn Maker>) -> Report {
         }
         Err(_) => scenario.violate(Rule::NoCrash, None, "a call panicked"),
     }
-    scenario.report
+    scenario
 }
 
 /// Marks the error that ends a seed whose replicas do not converge.
@@ -174,6 +186,8 @@ impl<'m> Scenario<'m> {
             is_mixed: earlier.is_some(),
             upgraded_at: 0,
             is_lossy,
+            entry_trace: None,
+            broken_key: None,
             log: Vec::new(),
         }
     }
@@ -267,6 +281,7 @@ impl<'m> Scenario<'m> {
     pub fn send(&mut self, node: NodeId, request: &Request) -> Result<(Response, Value)> {
         let response = self.cluster.ask(node, request)?;
         self.notice_reset(node);
+        self.trace_entries();
         if response.body.is_empty() {
             return Ok((response, Value::Null));
         }
@@ -303,6 +318,7 @@ impl<'m> Scenario<'m> {
         for (_, line) in self.log.iter().filter(|(concerned, _)| concerned.is_none() || *concerned == key) {
             write!(text, "\n{line}").expect("writing to a string cannot fail");
         }
+        self.broken_key = self.broken_key.or(key);
         self.cluster.tell(|| format!("{rule:?} is broken: {problem}"));
         self.report.violations.entry(rule).or_default().entry(self.seed).or_insert(text);
     }

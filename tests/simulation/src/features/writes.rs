@@ -356,8 +356,13 @@ impl Scenario<'_> {
             unexpired.must =
                 (seen.must & unexpired.may).filter(|it| judge.attempts(it).all(|it| !judge.may_be_expired(it)));
             if observation.is_some() {
-                // A read has not observed what was already removed.
-                unexpired.must = unexpired.must.filter(|it| judge.attempts(it).all(|it| !judge.may_be_removed(it)));
+                // A read has not observed what was already removed or overwritten. Nor does its
+                // context cover a first attempt that had arrived ahead of its writer's other
+                // frames.
+                let may_be_erased = |write| seen.may.any(|other| judge.may_erase(other, write));
+                let may_be_duplicate = |it| !((judge.event(it).seen.may & judge.attempts(it)) - seen.must).is_empty();
+                unexpired.must =
+                    unexpired.must.filter(|it| !judge.attempts(it).any(may_be_erased) && !may_be_duplicate(it));
             }
             let may_be_redundant = operation.value.is_some_and(|value| {
                 (fates.possible - item.attempts_of(request)).any(|other| match item.address.leaf {
@@ -422,6 +427,8 @@ impl Scenario<'_> {
             if item.removals.is_empty() && judge.fates().intact == item.writes & judge.known.may {
                 let sales = item.writes.filter(|write| judge.value(write) < 0);
                 judge.known.add(sales);
+                // A sale may be covered by increments that only its own replica had.
+                sales.iter().for_each(|sale| judge.known.may |= judge.event(sale).seen.may & item.writes);
             }
             let stock = *judge.sum_range(&judge.fates()).end();
             if -value > stock {

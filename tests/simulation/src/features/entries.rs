@@ -1,0 +1,102 @@
+//! Records how the stored entries of one key change at each replica. The model never reads this;
+//! it is for the engineer who traces a violation.
+
+use std::collections::BTreeSet;
+
+use dayfly_core::catalog::Catalog;
+use dayfly_core::cell::{Cell, DataType};
+use dayfly_core::dot::Dot;
+use dayfly_core::payload::baseline::Baseline;
+use dayfly_core::payload::expiry::{Cover, Form};
+use dayfly_core::payload::fold::Fold;
+use dayfly_core::payload::total;
+use dayfly_core::store::Store;
+use dayfly_core::time::Timestamp;
+
+use super::scenario::Scenario;
+
+/// The key that is traced, and its last entries at each replica.
+#[derive(Debug)]
+pub struct EntryTrace {
+    key: usize,
+    entries: Vec<BTreeSet<String>>,
+}
+
+impl EntryTrace {
+    pub fn new(key: usize) -> Self {
+        Self { key, entries: Vec::new() }
+    }
+}
+
+impl Scenario<'_> {
+    /// Adds the changes since the last call to the history.
+    pub fn trace_entries(&mut self) {
+        let Some(mut trace) = self.entry_trace.take() else { return };
+        trace.entries.resize(self.cluster.nodes.len(), BTreeSet::new());
+        for node in self.cluster.living() {
+            let Some(store) = self.cluster.node(node).life.store() else { continue };
+            let entries = self.describe_entries(store, trace.key);
+            let former = std::mem::replace(&mut trace.entries[node.0], entries.clone());
+            let removed = former.difference(&entries).filter_map(|it| Some(format!("-{}", it.split(' ').next()?)));
+            let changes: Vec<String> = removed.chain(entries.difference(&former).map(|it| format!("+{it}"))).collect();
+            if !changes.is_empty() {
+                self.note(Some(trace.key), format!("    r{}: {}", node.0, changes.join("; ")));
+            }
+        }
+        self.entry_trace = Some(trace);
+    }
+
+    fn describe_entries(&self, store: &Store, key: usize) -> BTreeSet<String> {
+        let key = &self.keys[key];
+        let leases = store.find(&Catalog::Rights.cell(&key.name));
+        let cells = store.cells_of_key(&key.name, key.data_type).map(|(_, found)| found).chain(leases);
+        let describe = |entry| {
+            let cell = store.cell_of(entry);
+            let path: String = cell.path.iter().map(|field| format!("{field}/")).collect();
+            let generation = (cell.generation > 0).then(|| format!(" in {}", self.elapsed(cell.generation)));
+            let payload = self.describe_payload(cell, store.payload(entry));
+            format!("{} {path}{payload}{}", self.describe_dot(store.dot(entry)), generation.unwrap_or_default())
+        };
+        cells.flat_map(|found| store.entries(found)).map(describe).collect()
+    }
+
+    fn describe_payload(&self, cell: &Cell, payload: &[u8]) -> String {
+        let time = |at: Timestamp| self.elapsed(at.0).max(-1);
+        match (cell.leaf, Baseline::parse(payload)) {
+            (leaf, _) if leaf.is_counter() => format!("total {}", total::amount(leaf, payload)),
+            (DataType::Baseline | DataType::Repeat, Ok(Baseline { up_to, total, .. })) => {
+                format!("{} {total} of {}", cell.leaf.name(), self.describe_dot(up_to))
+            }
+            (DataType::Fold, _) => match Fold::parse(payload) {
+                Ok(Fold::Sum(sum)) => format!("sum {} on {:03x}", sum.totals - sum.deducted, sum.anchor.0 & 0xfff),
+                other => format!("{other:?}"),
+            },
+            (DataType::Expiry, _) => match Form::of_payload(payload) {
+                Form::Statement(expiry, span) => {
+                    let deadline = if expiry.is_lifted { "never".into() } else { time(expiry.at).to_string() };
+                    let span = span.map(|it| format!("{}..{}", time(it.born), time(it.written)));
+                    let span = span.as_deref().unwrap_or("plain");
+                    format!("statement {span} until {deadline} set at {}", time(expiry.stamp.time()))
+                }
+                Form::Cover(Cover { time: at, is_weak, dots, .. }) => {
+                    let dots: Vec<String> = dots.into_iter().map(|dot| self.describe_dot(dot)).collect();
+                    format!("{}cover at {} of {}", if is_weak { "weak " } else { "" }, time(at), dots.join(","))
+                }
+            },
+            _ => {
+                let text = payload.iter().rev().take_while(|byte| byte.is_ascii_graphic()).count().max(1);
+                payload[payload.len().saturating_sub(text)..].escape_ascii().to_string()
+            }
+        }
+    }
+
+    /// The end of the writer's id, with a mark if it is offline or of an older member format.
+    fn describe_dot(&self, Dot { writer, seq }: Dot) -> String {
+        if writer.0 == 0 {
+            return format!("generation-{}", self.elapsed(seq.0));
+        }
+        let (offline, old) =
+            (if writer.is_offline() { "!" } else { "" }, if writer.has_generations() { "" } else { "~" });
+        format!("{:03x}{offline}{old}:{}", writer.0 & 0xfff, seq.0)
+    }
+}
