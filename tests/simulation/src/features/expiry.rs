@@ -148,8 +148,8 @@ impl Judge<'_> {
         })
     }
 
-    /// Whether a replica that did not know this deadline may have written after it, to a value that
-    /// began before it as a new generation without a TTL (rule 4).
+    /// Whether a replica that did not know this deadline may have continued an earlier value after
+    /// it, in a new generation without a TTL (a limit of "TTLs").
     fn may_be_ignored_without_ttl(&self, ttl: usize) -> bool {
         let writes = self.item.writes & self.known.may;
         // A replica that has seen the TTL replaced does not know that others still write under it.
@@ -157,16 +157,15 @@ impl Judge<'_> {
         let under_ttl = writes.filter(|it| it == ttl || replacements.any(|other| self.carriers(ttl, other).has(it)));
         let is_new_generation = |first: usize| {
             let seen = self.event(first).seen.may & self.item.ttls;
-            self.event(first).deadline.is_none()
-                && self.is_before_deadline(first, ttl)
-                && seen.any(|old| self.may_follow_deadline(first, old))
+            self.event(first).deadline.is_none() && seen.any(|old| self.may_follow_deadline(first, old))
         };
         self.item.address.leaf.merges_entries()
             && writes.any(|write| {
                 let Event { seen, unexpired, .. } = self.event(write);
+                let earlier = (unexpired.may & writes).filter(|it| self.is_before_deadline(it, ttl));
                 !self.is_before_deadline(write, ttl)
                     && !seen.must.contains(under_ttl)
-                    && (unexpired.may & writes).any(is_new_generation)
+                    && earlier.any(|it| is_new_generation(it) || (!seen.may.has(ttl) && is_new_generation(write)))
             })
     }
 
@@ -194,7 +193,8 @@ impl Judge<'_> {
                 && self.is_first_attempt(removal)
                 && ((self.item.writes & self.known.may) - deleted).all(|other| {
                     let seen = self.event(other).seen;
-                    !seen.may.has(ttl) || seen.must.has(removal)
+                    let is_spared = self.event(removal).spared.is_some_and(|spared| spared.has(other));
+                    !(seen.may.has(ttl) || is_spared) || seen.must.has(removal)
                 })
         })
     }

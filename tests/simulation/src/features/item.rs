@@ -33,6 +33,8 @@ pub struct Event {
     pub seen: Known,
     /// Those of `seen` that had not expired from that viewpoint.
     pub unexpired: Known,
+    /// For a removal with `dayfly-observed`: the events that its replica may have had in addition.
+    pub spared: Option<EventSet>,
     /// Whether it may have written nothing, like an addition of an element that is present.
     pub may_be_redundant: bool,
     /// When its replica last had the same state as the rest of the cluster.
@@ -180,10 +182,13 @@ impl<'i> Judge<'i> {
         let removed = writes.filter(|write| self.must_be_removed(write));
         let at_risk =
             expired | (writes - expired).filter(|write| self.may_be_removed(write) || self.may_be_expired(write));
+        // A replica can accept an observed removal of an attempt before it has that attempt's key.
+        let unobserved = (self.item.all() & self.known.must).filter(|event| self.event(event).spared.is_none());
+        let received = self.known.must | removed.filter(|it| unobserved.any(|by| self.event(by).seen.must.has(it)));
         let mut fates = Fates { at_risk, ..Fates::default() };
         for write in writes.iter() {
             let (attempts, this) = (self.attempts(write), EventSet::of(write));
-            let is_deduplicated = (self.known.must | removed | expired).contains(attempts);
+            let is_deduplicated = (received | expired).contains(attempts);
             if expired.contains(attempts) {
                 fates.expired |= this;
             } else if removed.contains(attempts)

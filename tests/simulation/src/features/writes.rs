@@ -382,6 +382,7 @@ impl Scenario<'_> {
                 clock: self.clock(node),
                 seen,
                 unexpired,
+                spared: observation.map(|_| self.members[node.0].known[index].may - seen.must),
                 may_be_redundant,
                 synced_at: self.members[node.0].synced_at.min(observation.map_or(NEVER, |it| it.at)),
                 delivered_at: NEVER,
