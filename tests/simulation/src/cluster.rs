@@ -125,7 +125,8 @@ pub struct Cluster<'m> {
     pub(super) events: BTreeMap<(u64, u64), Event>,
     order: u64,
     pub(super) seed: u64,
-    pub(super) maker: &'m dyn Maker,
+    /// Starts the replicas. A test of upgrades replaces it.
+    pub maker: &'m dyn Maker,
     is_told: bool,
 }
 

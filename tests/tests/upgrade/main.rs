@@ -57,6 +57,7 @@ fn trials(earlier: &Arc<Earlier>) -> Result<Vec<Trial>> {
     let mut trials = if earlier.has_all_features()? {
         vec![
             trial("combined_features_match_the_reference_model", simulated::all_features),
+            trial("a_long_outage_does_not_split_a_mixed_cluster", simulated::long_outage),
             trial("both_fold_a_counter_with_a_ttl", features::folding),
             trial("ttls_are_extended_after_the_upgrade", |earlier| {
                 features::ttls_and_retries(earlier, Plan::UpgradeBeforeDeadline)

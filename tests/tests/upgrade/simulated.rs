@@ -13,8 +13,11 @@ use dayfly_core::time::Timestamp;
 use dayfly_engine::{Instance, Runtime, VirtualClock, contract};
 use dayfly_tests::chance::Chance;
 use dayfly_tests::component::{SteppedWorld, from_config, from_receipt, from_request, to_effects};
-use dayfly_tests::life::{Life, Maker, Started};
+use dayfly_tests::life::{CoreMaker, Life, Maker, Started};
+use dayfly_tests::simulation::client::get_request;
+use dayfly_tests::simulation::cluster::Cluster;
 use dayfly_tests::simulation::features::{Situation, run_seeds};
+use dayfly_tests::simulation::plan::Plan;
 
 use crate::cluster::Side;
 use crate::earlier::Earlier;
@@ -29,6 +32,33 @@ pub fn all_features(earlier: &Earlier) -> Result<()> {
     ensure!(report.violations.is_empty(), "{report}");
     let was_tested = report.situations.contains_key(&Situation::ReadOfTtlFromMixedCluster);
     ensure!(count < 20 || was_tested, "no TTL outlasted an upgrade: {report}");
+    Ok(())
+}
+
+/// A replica that is cut off for longer than the retention forgets the other members. It must still
+/// write TTLs that the older ones can read.
+pub fn long_outage(earlier: &Earlier) -> Result<()> {
+    let maker = EarlierMaker(earlier.runtime(Side::Earlier)?);
+    let mut plan = Plan { is_faithful: true, lease_ms: 10_000, ..Plan::calm() };
+    plan.config.retention_ms = 30_000;
+    let config = plan.config.clone();
+    let mut cluster = Cluster::new(0, plan, &maker);
+    let older = cluster.start(Config { bootstrap_ms: 0, ..config.clone() }, 0)?;
+    cluster.wake(older, 10_000)?;
+    cluster.maker = &CoreMaker;
+    let newer = cluster.start(config, 0)?;
+    cluster.wake(newer, 10_000)?;
+    cluster.run_for(3_000)?;
+
+    cluster.disconnect(newer);
+    cluster.run_for(60_000)?;
+    let path = "/v1/data/gcounter/k";
+    let body = br#"{"increment":1,"expires_in":600}"#.to_vec();
+    cluster.ask(newer, &Request { method: "POST".into(), body, ..get_request(path) })?;
+    cluster.reconnect(newer);
+    cluster.run_for(20_000)?;
+    let response = cluster.ask(older, &get_request(path))?;
+    ensure!(response.status == 200, "the older replica responds with {}", String::from_utf8_lossy(&response.body));
     Ok(())
 }
 

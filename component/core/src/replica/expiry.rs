@@ -30,6 +30,8 @@ pub(super) struct Collector {
     not_before: Timestamp,
     /// Whether the replica has loaded a checkpoint, which may be older than those of its peers.
     pub has_loaded: bool,
+    /// Whether an older version was a member when the replica last heard the cluster.
+    had_older_members: bool,
 }
 
 impl Collector {
@@ -46,6 +48,7 @@ impl Collector {
 impl Replica {
     /// Sets the time by which items expire, and removes expired records.
     pub(super) fn advance_time(&mut self, now: Timestamp) {
+        self.collector.had_older_members = self.has_older_members(now);
         self.collector.suspected_ahead_ms = self.clock_ahead_ms(now, |_| true);
         self.collector.clock_ahead_ms = match self.collector.suspected_ahead_ms {
             0 => 0,
@@ -62,8 +65,12 @@ impl Replica {
         deadline.plus_ms(self.collector.clock_ahead_ms)
     }
 
+    /// During an outage the records of members expire although they may be alive. A TTL in format 6
+    /// would then split the cluster, so the last result holds until the replica has caught up.
     pub(super) fn has_older_members(&self, now: Timestamp) -> bool {
-        self.members.without(Formats::WITH_GENERATIONS, now).is_some()
+        let is_cut_off = self.outage.is_on() || self.caught_up_at().is_some_and(|at| now < at);
+        (is_cut_off && self.collector.had_older_members)
+            || self.members.without(Formats::WITH_GENERATIONS, now).is_some()
     }
 
     pub(super) fn ttl_format(&self, now: Timestamp) -> TtlFormat {
