@@ -316,7 +316,8 @@ impl Scenario<'_> {
         let living = self.cluster.living();
         // A confirmed frame is not in the inboxes while it waits for a combiner that has stalled.
         let has_stall = self.members.iter().any(|member| matches!(member.fault, Some((Fault::Stall, _))));
-        let is_direct = !self.is_lossy && !(has_stall && self.cluster.plan.config.combine_above < MAX_REPLICAS as u32);
+        let may_wait = has_stall && self.cluster.plan.config.combine_above < MAX_REPLICAS as u32;
+        let is_direct = !self.is_lossy && !may_wait;
         for (index, item) in self.items.iter_mut().enumerate() {
             let must = |node: &NodeId| self.members[node.0].known[index].must;
             for (number, event) in item.events.iter_mut().enumerate() {

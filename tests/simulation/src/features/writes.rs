@@ -345,6 +345,7 @@ impl Scenario<'_> {
 
     /// Adds a successful attempt to the history of its items.
     fn record(&mut self, node: NodeId, request: usize, operation: &Operation) {
+        use DataType::{GSet, IVar, MaxRegister, MinRegister, TwoPSet};
         let deadline = self.deadline(node, operation);
         for &index in &operation.items {
             let observation = self.requests[request].observation.as_ref();
@@ -366,9 +367,9 @@ impl Scenario<'_> {
             }
             let may_be_redundant = operation.value.is_some_and(|value| {
                 (fates.possible - item.attempts_of(request)).any(|other| match item.address.leaf {
-                    DataType::GSet | DataType::TwoPSet => judge.value(other) <= value,
-                    DataType::MaxRegister => judge.value(other) >= value,
-                    DataType::MinRegister => judge.value(other) <= value,
+                    GSet | TwoPSet => judge.value(other) <= value,
+                    MaxRegister => judge.value(other) >= value,
+                    MinRegister => judge.value(other) <= value,
                     _ => false,
                 })
             });
@@ -390,11 +391,14 @@ impl Scenario<'_> {
                 known_at_stop: None,
             };
             let is_retry = !item.attempts_of(request).is_empty();
+            // The idempotency record of an older version does not list the items that it changed.
+            let was_mixed = item.attempts_of(request).any(|first| item.events[first].at < self.upgraded_at);
+            let may_skip = matches!(item.address.leaf, GSet | TwoPSet | MaxRegister | MinRegister | IVar);
             if !is_retry {
                 self.count_situations(index, &event);
                 self.check_precondition(node, index, operation.value);
             }
-            self.items[index].has_weak_rules |= is_retry && self.is_mixed;
+            self.items[index].has_weak_rules |= is_retry && (self.is_mixed || (was_mixed && may_skip));
             let added = self.items[index].push(event);
             self.members[node.0].known[index].add(added);
         }
