@@ -39,7 +39,7 @@ pub fn all_features(earlier: &Earlier) -> Result<()> {
 /// write TTLs that the older ones can read.
 pub fn long_outage(earlier: &Earlier) -> Result<()> {
     let maker = EarlierMaker(earlier.runtime(Side::Earlier)?);
-    let mut plan = Plan { is_faithful: true, lease_ms: 10_000, ..Plan::calm() };
+    let mut plan = Plan { folds: true, is_faithful: true, lease_ms: 10_000, ..Plan::calm() };
     plan.config.retention_ms = 30_000;
     let config = plan.config.clone();
     let mut cluster = Cluster::new(0, plan, &maker);
