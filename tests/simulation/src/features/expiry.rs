@@ -129,13 +129,24 @@ impl Judge<'_> {
                     let is_under_other = other == write || self.event(write).seen.must.has(other);
                     let is_only_successor =
                         self.event(other).seen.must.has(ttl) && self.carriers(ttl, other).is_empty();
+                    let may_be_gone = self.may_be_removed(other) || self.may_go_with_retry(other);
                     self.known.must.has(other)
                         && self.overlaps(other, ttl)
                         && !self.may_follow_deadline(other, ttl)
                         && self.rescues(other, ttl, write)
                         && (self.item.deadline(ttl) <= self.item.deadline(other) || !self.may_be_ignored(other))
-                        && (!self.may_be_removed(other) || (is_under_other && is_only_successor))
+                        && (!may_be_gone || (is_under_other && is_only_successor))
                 })
+        })
+    }
+
+    /// Whether a duplicate attempt may have taken over this TTL, and been removed with it because
+    /// its counterpart was removed or overwritten (a limit of "Retries").
+    fn may_go_with_retry(&self, ttl: usize) -> bool {
+        let events = self.item.all() & self.known.may;
+        ((self.item.writes & events) - self.attempts(ttl)).any(|retry| {
+            let others = self.attempts(retry) - EventSet::of(retry);
+            self.may_erase(retry, ttl) && others.any(|other| events.any(|it| it != retry && self.may_erase(it, other)))
         })
     }
 
@@ -165,7 +176,7 @@ impl Judge<'_> {
                 let earlier = (unexpired.may & writes).filter(|it| self.is_before_deadline(it, ttl));
                 !self.is_before_deadline(write, ttl)
                     && !seen.must.contains(under_ttl)
-                    && earlier.any(|it| is_new_generation(it) || (!seen.may.has(ttl) && is_new_generation(write)))
+                    && earlier.any(|it| is_new_generation(it) || (!seen.must.has(ttl) && is_new_generation(write)))
             })
     }
 
@@ -205,8 +216,7 @@ impl Judge<'_> {
         let own = if is_counter(self.item.address.leaf) { EventSet::default() } else { EventSet::of(write) };
         (self.item.ttls & (self.known.must | own)).any(|ttl| {
             self.item.deadline(ttl) <= self.clock
-                && self.possible_originals(ttl).all(|original| self.is_before_deadline(write, original))
-                && self.covers(ttl, write)
+                && self.possible_originals(ttl).all(|it| self.is_before_deadline(write, it) && self.covers(it, write))
                 && !self.may_survive_in_total(ttl, write)
                 && self.with_rivals(ttl).all(|rival| self.expires(rival, write))
         })
@@ -278,13 +288,17 @@ impl Judge<'_> {
     /// Whether the write has expired if `ttl` applies.
     fn expires(&self, ttl: usize, write: usize) -> bool {
         let may_start_generation = self.may_follow_deadline(write, ttl) && self.event(write).seen.may.has(ttl);
-        let may_lose_ttl = ttl != write
+        // Later increments of other writers take over the TTL of a counter, but not its amount.
+        let may_lose_ttl = (ttl != write || is_counter(self.item.address.leaf))
             && (self.item.removals & self.known.may).any(|removal| {
                 let Event { seen, unexpired, .. } = self.event(removal);
                 // The read that it observed may have lacked the write because of another removal.
                 let may_be_unobserved = !unexpired.must.has(write)
                     && (self.item.removals - EventSet::of(removal)).any(|other| self.may_erase(other, write));
-                seen.may.has(ttl) && (!seen.must.has(write) || may_be_unobserved)
+                let is_carrier = |it| it != write && self.event(it).seen.may.has(ttl);
+                let may_have_ttl =
+                    if ttl == write { (seen.may & self.item.writes).any(is_carrier) } else { seen.may.has(ttl) };
+                may_have_ttl && (!seen.must.has(write) || may_be_unobserved)
             });
         self.item.deadline(ttl) <= self.clock
             && !may_start_generation
