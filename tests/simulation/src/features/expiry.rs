@@ -143,11 +143,15 @@ impl Judge<'_> {
     /// Whether a duplicate attempt may have taken over this TTL, and been removed with it because
     /// its counterpart was removed or overwritten (a limit of "Retries").
     fn may_go_with_retry(&self, ttl: usize) -> bool {
-        let events = self.item.all() & self.known.may;
-        ((self.item.writes & events) - self.attempts(ttl)).any(|retry| {
-            let others = self.attempts(retry) - EventSet::of(retry);
-            self.may_erase(retry, ttl) && others.any(|other| events.any(|it| it != retry && self.may_erase(it, other)))
-        })
+        let others = (self.item.writes & self.known.may) - self.attempts(ttl);
+        others.any(|retry| self.may_erase(retry, ttl) && self.may_lose_counterpart(retry))
+    }
+
+    /// Whether another attempt of the same request may have been removed or overwritten.
+    fn may_lose_counterpart(&self, attempt: usize) -> bool {
+        let events = (self.item.all() & self.known.may) - EventSet::of(attempt);
+        let counterparts = self.attempts(attempt) - EventSet::of(attempt);
+        counterparts.any(|counterpart| events.any(|event| self.may_erase(event, counterpart)))
     }
 
     /// Whether a replica may have gone on writing under another TTL after this deadline (rule 4).
@@ -310,13 +314,9 @@ impl Judge<'_> {
     /// Whether the TTL may have gone with an attempt whose counterpart was removed or overwritten,
     /// before it applied to `write` (Retries 3).
     fn may_lose_ttl_with_retry(&self, ttl: usize, write: usize) -> bool {
-        let events = self.item.all() & self.known.may;
-        let may_be_erased = |carrier: usize| {
-            let others = self.attempts(carrier) - EventSet::of(carrier);
-            let is_erased = |other| events.any(|it| it != carrier && self.may_erase(it, other));
-            !self.event(carrier).seen.must.has(write) && others.any(is_erased)
-        };
-        let carriers = (self.item.writes & events).filter(|it| it == ttl || self.event(it).unexpired.may.has(ttl));
+        let may_be_erased = |carrier| !self.event(carrier).seen.must.has(write) && self.may_lose_counterpart(carrier);
+        let writes = self.item.writes & self.known.may;
+        let carriers = writes.filter(|it| it == ttl || self.event(it).unexpired.may.has(ttl));
         ttl != write && (carriers - EventSet::of(write)).any(may_be_erased)
     }
 }
