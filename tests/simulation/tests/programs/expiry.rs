@@ -40,7 +40,7 @@ fn a_backlog_of_expired_writes_leaves_nothing_behind() {
 #[test]
 fn an_offset_that_a_delayed_frame_suggests_does_not_postpone_expiry() {
     let (mut world, [first]) = World::new(0, plan());
-    // To `first`, the single request of this newcomer looks the same as one that was 10 s late.
+    // To `first`, this replica's single request looks the same as one that was 10 s late.
     world.start(-10_000);
     world.pass(1_000);
     assert_eq!(world.read(first, "/v1/status")["clocks_off"][0]["name"], "r1");

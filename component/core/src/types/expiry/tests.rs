@@ -304,8 +304,7 @@ fn fields_of_a_map_end_one_by_one() {
 }
 
 proptest! {
-    /// Whoever hears of what, and in which order: once all have met after the last end, all is gone
-    /// everywhere.
+    /// In any merge order, nothing is left once all sites have merged after the last deadline.
     #[test]
     fn nothing_that_ended_stays(steps in prop::collection::vec((0..3_usize, 0..4_u8, 1..30_u64), 1..30)) {
         let mut sites = [Site::new(1), Site::new(2), Site::new(3)].map(|site| at(site, 0));
