@@ -16,6 +16,8 @@ use crate::values::payload::expiry::{Cover, Expiry, Span, TIME_END, target};
 /// How many expired lifetimes an item keeps at each end while it waits for garbage collection.
 /// This bounds the cost of an item with a very short TTL, and of a long outage.
 const KEPT_LIFETIMES: usize = 16;
+/// How many statements an item may collect while the TTL format is undecided.
+const PLAIN_STATEMENTS_MAX: usize = 64;
 
 /// What a write says of the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,12 +148,18 @@ fn state(
         // An increment of 0 does not create a counter.
         return Ok(());
     }
-    // Until the replica knows that it may write covers, other writers' entries need their
-    // statements.
-    let lacks_covers = span.is_none() && write.store().ttl_format == TtlFormat::Undecided && cell.leaf.merges_entries();
-    let may_replace = |entry: &EntryRef| !lacks_covers || write.store().dot(*entry).writer == write.writer();
-    let statements = item.current().into_iter().flat_map(Lifetime::statements).filter(may_replace);
-    let replaced: Vec<EntryRef> = statements.chain(item.obsolete_covers()).collect();
+    // Without a span, a statement cannot stand in for those with another deadline or writer.
+    let store = write.store();
+    let lacks_covers = span.is_none() && store.ttl_format == TtlFormat::Undecided && cell.leaf.merges_entries();
+    let is_repeated = |entry: &EntryRef| {
+        store.dot(*entry).writer == write.writer() && Expiry::of_payload(store.payload(*entry)) == expiry
+    };
+    let statements = item.current().into_iter().flat_map(Lifetime::statements);
+    let (mut replaced, kept): (Vec<_>, Vec<_>) = statements.partition(|entry| !lacks_covers || is_repeated(entry));
+    if kept.len() >= PLAIN_STATEMENTS_MAX {
+        return Err(Refusal::NotYet);
+    }
+    replaced.extend(item.obsolete_covers());
     write.drop_entries(replaced);
     let payload = match span {
         Some(span) => expiry.payload_with(span, cell.leaf, element),

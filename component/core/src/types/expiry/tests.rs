@@ -372,6 +372,29 @@ fn a_plain_statement_of_a_bootstrapping_replica_keeps_other_totals_expiring() {
 }
 
 #[test]
+fn repeated_extensions_at_a_bootstrapping_replica_keep_other_totals() {
+    let (counter, [mut left, mut right]) = (DataType::GCounter, undecided_pair());
+    run(&mut left, counter, r#"{"increment":100,"expires_in":4}"#);
+    right.take(&left);
+    for at_ms in [3_000, 6_000, 9_000] {
+        set_clocks([&mut left, &mut right], at_ms);
+        run(&mut right, counter, r#"{"increment":1,"expires_in":4}"#);
+    }
+    assert_eq!(Site::agree(&mut left, &mut right, counter).as_deref(), Some("103"));
+}
+
+#[test]
+fn a_bootstrapping_replica_bounds_the_statements_of_an_item() {
+    let (counter, [mut site, _]) = (DataType::GCounter, undecided_pair());
+    let extension = r#"{"increment":1,"expires_in":60}"#;
+    (0..PLAIN_STATEMENTS_MAX).for_each(|_| run(&mut site, counter, extension));
+    assert_eq!(site.run(counter, extension), Err(Refusal::NotYet));
+    site.store.ttl_format = TtlFormat::Generations;
+    run(&mut site, counter, extension);
+    assert_eq!(site.read(counter), Some((PLAIN_STATEMENTS_MAX + 1).to_string()));
+}
+
+#[test]
 fn a_bootstrapping_replica_defers_a_ttl_that_it_could_not_apply_to_all_totals() {
     let (counter, [mut left, mut right]) = (DataType::GCounter, undecided_pair());
     run(&mut left, counter, r#"{"increment":5}"#);
