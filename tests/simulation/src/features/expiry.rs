@@ -238,8 +238,11 @@ impl Judge<'_> {
         let shared_ttls = setter.unexpired.must & event.unexpired.must & self.item.ttls;
         let is_in_force =
             |shared| self.item.deadline(shared) != NEVER && !self.attempts(shared).any(|it| self.may_be_removed(it));
+        // A write that had expired for the setter stays in its own generation.
+        let may_be_revived = |old| !self.is_before_deadline(ttl, old) && self.may_be_ignored(old);
+        let is_continued = setter.unexpired.must.has(write) || !(setter.seen.may & self.item.ttls).any(may_be_revived);
         ttl == write
-            || setter.seen.must.has(write)
+            || (setter.seen.must.has(write) && is_continued)
             || event.seen.must.has(ttl)
             || shared_ttls.any(is_in_force)
             || (self.has_met(ttl, write) && self.with_rivals(ttl).all(|rival| self.has_met(rival, write)))

@@ -320,8 +320,11 @@ impl Scenario<'_> {
         let is_direct = !self.is_lossy && !may_wait;
         for (index, item) in self.items.iter_mut().enumerate() {
             let must = |node: &NodeId| self.members[node.0].known[index].must;
+            let undelivered = item.all().filter(|event| item.events[event].delivered_at == NEVER);
             for (number, event) in item.events.iter_mut().enumerate() {
-                let is_confirmed = self.members[event.node.0].is_confirmed && is_direct;
+                // A replica sends nothing for a retry whose first attempt is in its checkpoint.
+                let may_be_unsent = !(event.seen.may & event.attempts & undelivered).is_empty();
+                let is_confirmed = self.members[event.node.0].is_confirmed && is_direct && !may_be_unsent;
                 if event.delivered_at == NEVER && (is_confirmed || living.iter().all(|node| must(node).has(number))) {
                     event.delivered_at = now;
                 }
