@@ -3,9 +3,14 @@
 //! A deadline only hides entries (`visible.rs`). They are removed later, when the replica knows
 //! that no extension is on its way (`replica/expiry.rs`). Removal makes no dot and needs no frame:
 //! every replica does it by itself, and one that was away learns of it as of any other removal.
+//!
+//! Snapshots are taken piece by piece, so a collection can fall between two pieces. If they showed
+//! a value without its statement, it would be back for good. So statements are removed by a later
+//! collection than the values of other writers that depend on them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::lifetime::{Lifetime, precedes};
 use super::state::{CellRef, EntryRef, Store};
 use crate::ids::intervals::DotSet;
 use crate::time::Timestamp;
@@ -40,6 +45,9 @@ pub(super) struct Deadlines {
     /// Slots taken out of `pending` because their item outlived them. They return when a
     /// statement of that item is added or removed.
     outlived: BTreeSet<u32>,
+    /// Slots whose values have been collected, each with the time of that collection. It replaces
+    /// their deadline in `pending`.
+    emptied: BTreeMap<u32, Timestamp>,
     /// How many statements and covers need member format 6.
     with_generations: usize,
     /// The earliest deadline that was added to `pending` since the last inquiry.
@@ -123,27 +131,48 @@ impl Store {
     pub fn collect_expired(&mut self, horizon: Timestamp) -> bool {
         let due = self.deadlines.pending.range(..=(horizon, u32::MAX));
         let items: BTreeSet<ItemKey> = due.map(|(_, slot)| self.item_key(EntryRef(*slot))).collect();
-        let mut gone = DotSet::default();
+        let (mut gone, mut kept) = (DotSet::default(), Vec::new());
         for (cell, element) in &items {
             let item = self.item(cell, element);
             let mut entries: Vec<EntryRef> = item.obsolete_covers().collect();
             for lifetime in item.lifetimes().iter().filter(|lifetime| lifetime.expiry.at <= horizon) {
-                match lifetime.expiry.is_lifted {
-                    true => entries.extend(item.metadata_of(lifetime)),
-                    false => entries.extend(item.entries_of(lifetime)),
-                }
+                let values = if lifetime.expiry.is_lifted { Vec::new() } else { item.values_of(lifetime) };
+                // The deadline of an `ivar` is chosen by its claims, and would change without them.
+                let is_final = cell.leaf == DataType::IVar || self.may_remove_metadata(lifetime, &values, horizon);
+                let metadata = if is_final { &mut entries } else { &mut kept };
+                metadata.extend(item.metadata_of(lifetime));
+                entries.extend(values);
             }
             for entry in entries {
                 gone.insert(self.dot(entry));
             }
         }
+        kept.retain(|entry| !gone.contains(self.dot(*entry)));
         let has_changed = self.remove(gone).changed();
-        let Deadlines { pending, outlived, .. } = &mut self.deadlines;
+        let Deadlines { now, pending, outlived, emptied, .. } = &mut self.deadlines;
         while let Some((_, slot)) = pending.first().copied().filter(|(at, _)| *at <= horizon) {
             pending.pop_first();
+            emptied.remove(&slot);
             outlived.insert(slot);
         }
+        // Those that an earlier collection has kept are still in `pending`.
+        for EntryRef(slot) in kept.into_iter().filter(|entry| outlived.remove(&entry.0)) {
+            emptied.insert(slot, *now);
+            pending.insert((*now, slot));
+        }
         has_changed
+    }
+
+    /// Whether the statements and covers of an expired lifetime can be removed with these values.
+    fn may_remove_metadata(&self, lifetime: &Lifetime, values: &[EntryRef], horizon: Timestamp) -> bool {
+        let statements: Vec<EntryRef> = lifetime.statements().collect();
+        // A snapshot takes a writer's newest entries first, so it has the statement if it has the
+        // value. Without values, a peer may have collected them just now.
+        let follows_values = |statement| values.iter().all(|value| precedes(self.dot(*value), self.dot(statement)));
+        let is_self_contained = matches!(statements[..], [only] if !values.is_empty() && follows_values(only));
+        let has_waited =
+            |statement: &EntryRef| self.deadlines.emptied.get(&statement.0).is_some_and(|at| *at <= horizon);
+        lifetime.expiry.is_lifted || is_self_contained || statements.iter().any(has_waited)
     }
 
     /// The item that a statement or cover is about.
@@ -190,6 +219,7 @@ impl Store {
         }
         self.review_item(slot);
         self.deadlines.with_generations -= usize::from(!is_plain);
+        let at = self.deadlines.emptied.remove(&slot).unwrap_or(at);
         self.deadlines.pending.remove(&(at, slot));
     }
 
@@ -212,7 +242,8 @@ impl Store {
     pub(super) fn assert_deadlines(&self) {
         let cells =
             self.cells_from(&Cell::of_key("", DataType::ALL[0])).filter(|(cell, _)| cell.leaf == DataType::Expiry);
-        let indexed = |slot: u32| (Expiry::of_payload(self.payload(EntryRef(slot))).at, slot);
+        let deadline = |slot: u32| Expiry::of_payload(self.payload(EntryRef(slot))).at;
+        let indexed = |slot: u32| (self.deadlines.emptied.get(&slot).copied().unwrap_or(deadline(slot)), slot);
         let mut all: Vec<_> = cells.flat_map(|(_, found)| self.entries(found)).map(|entry| indexed(entry.0)).collect();
         let Deadlines { records, pending, outlived, .. } = &self.deadlines;
         let mut known: Vec<_> =

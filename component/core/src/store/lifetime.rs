@@ -27,6 +27,9 @@ use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::{Cover, Expiry, Form, Span, target};
 
+/// How soon after a deadline a peer may collect: the grace period, less a margin for its clock.
+const EARLIEST_COLLECTION_MS: u64 = 10_000;
+
 /// A period in which an item exists without a break.
 #[derive(Clone, Debug)]
 pub struct Lifetime {
@@ -98,6 +101,13 @@ impl Lifetime {
         !self.expiry.is_lifted && self.expiry.at <= now
     }
 
+    /// Whether its values may have been collected here and not elsewhere. A write must then leave
+    /// its statements and covers alone, or its frame would bring those values back at a peer.
+    pub fn may_be_half_collected(&self, now: Timestamp) -> bool {
+        self.has_expired(Timestamp(now.0.saturating_sub(EARLIEST_COLLECTION_MS)))
+            && self.statements.iter().any(|statement| statement.dot.writer.has_generations() || statement.has_span)
+    }
+
     /// The entries of its statements.
     pub fn statements(&self) -> impl Iterator<Item = EntryRef> + '_ {
         self.statements.iter().map(|statement| statement.entry)
@@ -153,7 +163,8 @@ impl Store {
     }
 }
 
-fn precedes(earlier: Dot, later: Dot) -> bool {
+/// Whether one writer has made both dots, in this order.
+pub(super) fn precedes(earlier: Dot, later: Dot) -> bool {
     earlier.writer == later.writer && earlier.seq < later.seq
 }
 
@@ -257,13 +268,14 @@ impl Item<'_> {
     }
 
     /// The covers that lie in no lifetime, or name only removed entries. A cover can arrive before
-    /// what it names, and nothing shows whether a missing generation is gone or still to come.
+    /// what it names, and nothing shows whether a missing generation is gone or still to come. Those
+    /// of an expired lifetime are collected with its statements.
     pub fn obsolete_covers(&self) -> impl Iterator<Item = EntryRef> + '_ {
         let is_removed =
             |dot: &Dot| dot.writer != WriterId(0) && self.store.has_seen(*dot) && !self.store.is_live(*dot);
         let covers = self.covers.iter();
         let obsolete = covers.filter(move |(_, Cover { time, dots, .. })| {
-            self.lifetime_at(*time).is_none() || dots.iter().all(is_removed)
+            self.lifetime_at(*time).is_none_or(|it| !it.has_expired(self.store.now()) && dots.iter().all(is_removed))
         });
         obsolete.map(|(entry, ..)| *entry)
     }
@@ -283,7 +295,12 @@ impl Item<'_> {
 
     /// Everything that is removed with a lifetime.
     pub fn entries_of(&self, lifetime: &Lifetime) -> Vec<EntryRef> {
-        let (store, mut entries) = (self.store, Vec::from_iter(self.metadata_of(lifetime)));
+        self.metadata_of(lifetime).chain(self.values_of(lifetime)).collect()
+    }
+
+    /// The same without its statements and covers.
+    pub(super) fn values_of(&self, lifetime: &Lifetime) -> Vec<EntryRef> {
+        let (store, mut entries) = (self.store, Vec::new());
         for piece in self.pieces_of(lifetime) {
             match piece {
                 Piece::Entry(entry) if self.cell.leaf.is_counter() => {

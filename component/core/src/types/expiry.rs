@@ -128,7 +128,9 @@ fn superseded(write: &Write<'_>, item: &Item<'_>, cell: &Cell, keeps_expired: bo
     let expired: Vec<&Lifetime> = item.lifetimes().iter().filter(|it| it.has_expired(store.now())).collect();
     let kept = if keeps_expired { KEPT_LIFETIMES } else { 0 };
     let dropped = expired.get(kept..expired.len().saturating_sub(kept)).unwrap_or_default();
-    let entries: Vec<EntryRef> = dropped.iter().flat_map(|lifetime| item.entries_of(lifetime)).collect();
+    let is_emptied = |it: &Lifetime| it.may_be_half_collected(store.now()) && item.pieces_of(it).is_empty();
+    let entries: Vec<EntryRef> =
+        dropped.iter().filter(|it| !is_emptied(it)).flat_map(|lifetime| item.entries_of(lifetime)).collect();
     if store.ttl_format == TtlFormat::Undecided && !keeps_expired && cell.leaf.merges_entries() && !entries.is_empty() {
         // A peer may have an extension, and this replica will soon know whether it can keep them.
         return Err(Refusal::NotYet);
@@ -185,15 +187,19 @@ fn put_cover(write: &mut Write<'_>, (cell, element): (&Cell, &[u8]), cover: &Cov
 /// What the remaining values need stays, or they would lose their TTL even after its deadline.
 pub fn remove(write: &mut Write<'_>, cell: &Cell, element: &[u8]) {
     let (store, target) = (write.store(), target(cell.leaf, element));
-    if write.observed().is_none() {
-        return write.remove_element(&cell.expiry(), &target);
+    if !has_statements(store, cell) {
+        return;
     }
     let (item, is_observed) = (store.item(cell, element), |entry: &EntryRef| write.may_remove(*entry));
     let mut needed = Vec::new();
-    for lifetime in item.lifetimes().iter().filter(|lifetime| !item.pieces_of(lifetime).is_empty()) {
-        let has_later_statement = !lifetime.statements().all(|entry| is_observed(&entry));
-        let is_replaced = |entry: &EntryRef| has_later_statement && lifetime.statements().any(|it| it == *entry);
-        needed.extend(item.metadata_of(lifetime).filter(|entry| !is_replaced(entry)));
+    for lifetime in item.lifetimes() {
+        if lifetime.may_be_half_collected(store.now()) {
+            needed.extend(item.metadata_of(lifetime));
+        } else if write.observed().is_some() && !item.pieces_of(lifetime).is_empty() {
+            let has_later_statement = !lifetime.statements().all(|entry| is_observed(&entry));
+            let is_replaced = |entry: &EntryRef| has_later_statement && lifetime.statements().any(|it| it == *entry);
+            needed.extend(item.metadata_of(lifetime).filter(|entry| !is_replaced(entry)));
+        }
     }
     let all = store.find(&cell.expiry()).into_iter().flat_map(|found| store.entries_of_element(found, &target));
     let removed: Vec<EntryRef> = all.filter(|entry| is_observed(entry) && !needed.contains(entry)).collect();
@@ -201,11 +207,12 @@ pub fn remove(write: &mut Write<'_>, cell: &Cell, element: &[u8]) {
 }
 
 /// The same for all items that have entries in this expiry cell.
-pub fn remove_observed(write: &mut Write<'_>, statements: &Cell) {
+pub fn remove_all(write: &mut Write<'_>, statements: &Cell) {
     let store = write.store();
     let entries = store.find(statements).into_iter().flat_map(|found| store.entries(found));
     let items: BTreeSet<ItemKey> = entries.map(|entry| store.item_key(entry)).collect();
-    items.iter().for_each(|(cell, element)| remove(write, cell, element));
+    // The last entries of an index are the cheapest to remove.
+    items.iter().rev().for_each(|(cell, element)| remove(write, cell, element));
 }
 
 /// Entries that were written without knowledge of their item's TTL.

@@ -101,7 +101,7 @@ fn remove(write: &mut Write<'_>, cell: &Cell) -> Result<(), Refusal> {
         DataType::Fold => {}
         // It is no part of the map whose name it shares.
         DataType::Catalog => {}
-        DataType::Expiry if write.observed().is_some() => expiry::remove_observed(write, cell),
+        DataType::Expiry => expiry::remove_all(write, cell),
         _ => write.remove_cell(cell),
     }
     Ok(())

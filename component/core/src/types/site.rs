@@ -90,6 +90,8 @@ impl Site {
     /// Sets its clock, which hides expired entries, and collects them at once.
     pub fn set_time(&mut self, now: Timestamp) {
         self.set_clock(now);
+        // The first collection may leave statements for the second.
+        self.store.collect_expired(now);
         self.store.collect_expired(now);
         self.store.assert_sound();
     }

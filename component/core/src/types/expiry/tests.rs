@@ -2,6 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::ids::dot::{Seq, WriterId};
+use crate::ids::intervals::DotSet;
 use crate::ids::observed::Observed;
 use crate::types::site::Site;
 
@@ -34,6 +35,53 @@ fn a_key_ends_with_all_that_was_written_to_it() {
         site.set_time(Timestamp(START + 10_000));
         assert_eq!(site.read(data_type), None, "a write without an end leaves it as it was: {data_type:?}");
         assert_eq!((site.store.entry_count(), site.store.oldest_deadline()), (0, None), "{data_type:?}");
+    }
+}
+
+#[test]
+fn a_snapshot_that_spans_a_collection_keeps_expired_totals_hidden() {
+    let (counter, mut first, mut second) = (DataType::GCounter, at(Site::new(1), 0), at(Site::new(2), 0));
+    run(&mut first, counter, r#"{"increment":100,"expires_in":1}"#);
+    second.take(&first);
+    run(&mut second, counter, r#"{"increment":1}"#);
+    let piece = |site: &Site, writer| {
+        let writer = WriterId(writer);
+        site.store.extract(&DotSet::from_iter([(writer, site.store.seen(writer).unwrap().into_owned())]))
+    };
+    let before = piece(&second, 1);
+    second.set_clock(Timestamp(START + 20_000));
+    second.store.collect_expired(Timestamp(START + 5_000));
+
+    let mut restored = at(Site::new(3), 20_000);
+    restored.store.join(&before);
+    restored.store.join(&piece(&second, 2));
+    assert_eq!(restored.read(counter), None);
+
+    for (horizon_ms, entries) in [(19_999, 1), (20_000, 0)] {
+        second.set_clock(Timestamp(START + horizon_ms + 15_000));
+        second.store.collect_expired(Timestamp(START + horizon_ms));
+        second.store.assert_sound();
+        assert_eq!(second.store.entry_count(), entries);
+    }
+}
+
+#[test]
+fn a_write_between_the_two_collections_revives_nothing_at_a_peer() {
+    for operation in [r#"{"delete":true}"#, r#"{"increment":1,"expires_in":1}"#] {
+        let (counter, mut first, mut second) = (DataType::GCounter, at(Site::new(1), 0), at(Site::new(2), 0));
+        run(&mut first, counter, r#"{"increment":100}"#);
+        second.take(&first);
+        run(&mut second, counter, r#"{"increment":1,"expires_in":1}"#);
+        set_clocks([&mut first, &mut second], 20_000);
+        first.take(&second);
+        second.store.collect_expired(Timestamp(START + 5_000));
+        run(&mut second, counter, operation);
+
+        // The peer receives what the write has changed, but not the collection.
+        let writer = WriterId(2);
+        let dots = DotSet::from_iter([(writer, second.store.seen(writer).unwrap().into_owned())]);
+        first.store.join(&second.store.extract(&dots));
+        assert_eq!(first.read(counter), second.read(counter), "{operation}");
     }
 }
 
