@@ -94,8 +94,13 @@ impl Triggers {
         !self.waiting.is_empty()
     }
 
+    /// Whether the subject of some trigger has changed since its bound was checked.
+    pub fn has_unchecked(&self) -> bool {
+        !self.to_check.is_empty()
+    }
+
     pub fn has_work(&self) -> bool {
-        !self.to_check.is_empty() || !self.due.is_empty()
+        self.has_unchecked() || !self.due.is_empty()
     }
 
     /// Reads a trigger again whose definition or run has changed. `delay_ms` keeps replicas from asking all at once.

@@ -142,7 +142,10 @@ impl Replica {
     }
 
     fn needs_inbox_check(&self) -> bool {
-        !self.claims.is_empty() || !self.rejections.is_empty() || self.collector.is_waiting()
+        !self.claims.is_empty()
+            || !self.rejections.is_empty()
+            || self.collector.is_waiting()
+            || self.has_suspended_triggers()
     }
 
     fn needs_barrier(&self) -> bool {

@@ -5,6 +5,7 @@ use dayfly_keys::Place;
 
 use super::Replica;
 use crate::effect::{Effects, Part, Route, Saved};
+use crate::ids::digest::Digest;
 use crate::repair::{LOADING_MS, LOADING_TOLD_MS};
 use crate::store::Range;
 use crate::structures::codec::CodecError;
@@ -34,7 +35,9 @@ impl Replica {
     pub fn load(&mut self, chunk: &[u8], turn: &mut Turn<'_>) -> Result<Effects, CodecError> {
         self.begin(turn);
         let chunk = self.unseal_stored(chunk, &[Place::Storage]).ok_or(CodecError::Broken("its seal"))?;
+        let before = self.store.root();
         self.join_writes(Writes::of_chunk(&chunk)?, turn);
+        self.note_joined_piece(before);
         self.collector.has_loaded = true;
         self.tell_loading(turn);
         Ok(self.effects(turn))
@@ -43,6 +46,7 @@ impl Replica {
     /// Joins messages of the log.
     pub fn replay(&mut self, bodies: &[Vec<u8>], end: bool, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
+        let before = self.store.root();
         for body in bodies {
             let Some(body) = self.unseal_replayed(body) else { continue };
             let Some((frame, writes)) = self.open(&body) else { continue };
@@ -65,6 +69,7 @@ impl Replica {
                 Body::Link(_) | Body::Near(_) | Body::Probe(_) | Body::Handover(_) | Body::Fire(..) => {}
             }
         }
+        self.note_joined_piece(before);
         if end && self.has_opened_log() {
             // It may be awake already, and not be woken again for long.
             self.tell_loading_at = None;
@@ -78,6 +83,13 @@ impl Replica {
             self.tell_loading(turn);
         }
         self.effects(turn)
+    }
+
+    /// A replica that is asleep or bootstrapping checks no trigger between two pieces anyway.
+    fn note_joined_piece(&mut self, root_before: Digest) {
+        if self.is_awake && self.repair.is_complete() && self.store.root() != root_before {
+            self.suspend_triggers();
+        }
     }
 
     /// The log may lack what this replica has.

@@ -1,8 +1,10 @@
 //! The hard cases of TTLs that depend on the timing of frames.
 
+use dayfly_core::effect::Part;
+use dayfly_simulation::node::NodeId;
 use serde_json::json;
 
-use super::{World, plan, request};
+use super::{World, change, plan, request};
 use crate::config;
 
 fn increment(by: u64, expires_in: Option<u64>) -> dayfly_core::http::Request {
@@ -11,6 +13,23 @@ fn increment(by: u64, expires_in: Option<u64>) -> dayfly_core::http::Request {
         body["expires_in"] = seconds.into();
     }
     request("POST", "/v1/data/gcounter/k", &body)
+}
+
+/// Increments `fired` once `k` exists.
+fn trigger() -> dayfly_core::http::Request {
+    let when = json!({ "type": "gcounter", "key": "k", "until": 1 });
+    request("PUT", "/v1/triggers/t", &json!({ "when": when, "write": [change("gcounter", "fired", 1)] }))
+}
+
+impl World {
+    fn checkpoint(&mut self, node: NodeId) -> Vec<Part> {
+        let now = self.cluster.node(node).clock(self.cluster.now);
+        self.cluster.nodes[node.0].life.save(now, 0).expect("a checkpoint").parts
+    }
+
+    fn load(&mut self, node: NodeId, parts: &[Part]) {
+        parts.iter().for_each(|part| self.cluster.load(node, &part.chunk).expect("a load"));
+    }
 }
 
 /// The frames of an outage are sent again one by one. A collection between two of them must not
@@ -49,18 +68,55 @@ fn an_offset_that_a_delayed_frame_suggests_does_not_postpone_expiry() {
     assert_eq!(world.count(first, "k"), 0);
 }
 
+/// A Spin instance reads the store again after an outage, one writer's part at a time.
+#[test]
+fn a_trigger_ignores_the_state_between_two_loaded_parts() {
+    for is_reversed in [false, true] {
+        let (mut world, [first, second, loader]) = World::new(0, plan());
+        world.write(first, increment(100, Some(1)));
+        world.pass(100);
+        world.write(second, increment(1, None));
+        world.pass(2_000);
+        world.write(first, trigger());
+        world.pass(1_000);
+        world.cluster.disconnect(loader);
+        world.pass(45_000);
+
+        let mut parts = world.checkpoint(first);
+        if is_reversed {
+            parts.reverse();
+        }
+        world.cluster.reconnect(loader);
+        world.load(loader, &parts);
+        world.pass(60_000);
+        assert_eq!(world.count(first, "fired"), 0);
+    }
+}
+
+#[test]
+fn a_trigger_fires_on_loaded_state_without_peers() {
+    let (mut other, [writer]) = World::new(1, plan());
+    other.write(writer, increment(1, None));
+    let parts = other.checkpoint(writer);
+
+    let (mut world, [loader]) = World::new(0, plan());
+    world.write(loader, trigger());
+    world.load(loader, &parts);
+    world.pass(1_000);
+    assert_eq!(world.count(loader, "fired"), 1);
+}
+
 /// A replica writes TTLs in the older format until it knows all members.
 #[test]
 fn a_replica_that_starts_from_stored_state_learns_of_frozen_members() {
     let (mut world, [first, frozen]) = World::new(0, plan());
     world.write(first, increment(1, None));
-    let now = world.cluster.node(first).clock(world.cluster.now);
-    let saved = world.cluster.nodes[first.0].life.save(now, 0).expect("a checkpoint");
+    let parts = world.checkpoint(first);
     world.cluster.freeze(frozen);
     world.pass(1_000);
 
     let restarted = world.cluster.start(config(&world.cluster.plan, "r2", false), 0).expect("a start");
-    saved.parts.iter().for_each(|part| world.cluster.load(restarted, &part.chunk).expect("a load"));
+    world.load(restarted, &parts);
     world.cluster.wake(restarted, 10_000).expect("a wake");
     world.pass(1_000);
 

@@ -102,7 +102,9 @@ fn write_at_stale_replica(case: &mut Case<'_>, state: &State, first_token: Optio
 
 /// A rate limiter: the same key is used for one window after another, and each starts empty.
 fn fixed_windows(case: &mut Case<'_>) -> Result<(), Stop> {
-    let mut step = 0;
+    // On a slow machine a write without a TTL can miss its window. A replica that has not received
+    // the next TTL then shows that write, and may fire a trigger on it.
+    let (mut step, mut had_deadlines) = (0, true);
     for _ in 0..1 + case.rng.below(3) {
         let end = Ttl::At(system_now_ms() + 1_500 + case.rng.below(2_000));
         let writes = if case.item().leaf == DataType::IVar { 1 } else { 1 + case.rng.below(3) };
@@ -110,6 +112,7 @@ fn fixed_windows(case: &mut Case<'_>) -> Result<(), Stop> {
             let ttl = if nth > 0 && case.one_in(2) { Ttl::Keep } else { end };
             let number = if nth == 0 { amount(step) } else { next_number(case, step) };
             case.write(number, ttl)?;
+            had_deadlines &= case.state()?.deadline.is_some();
             step += 1;
         }
         case.count(match case.item().class() {
@@ -119,7 +122,7 @@ fn fixed_windows(case: &mut Case<'_>) -> Result<(), Stop> {
         expire(case)?;
     }
     let has_expired = case.state()?.phase(Span::since(system_now_ms())) == Phase::Expired;
-    if has_expired && has_trigger_type(case.item()) && case.one_in(2) {
+    if has_expired && had_deadlines && has_trigger_type(case.item()) && case.one_in(2) {
         // The counter is only hidden so far, and a trigger must not see it either.
         case.define_trigger(1, 0);
     } else if has_expired && case.one_in(2) {
