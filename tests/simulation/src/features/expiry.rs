@@ -69,11 +69,11 @@ impl Judge<'_> {
             || self.event(write).seen.must.has(event)
     }
 
-    /// Whether a shorter TTL may have run out before any replica had it together with `ttl` (rule
-    /// 4).
+    /// Whether a shorter TTL may have run out before a replica had it together with `ttl` (rule 4).
     fn may_expire_unnoticed(&self, shorter: usize, ttl: usize) -> bool {
+        let has_met = self.event(shorter).met.contains(self.carriers(ttl, shorter));
         self.item.deadline(shorter) < self.item.deadline(ttl)
-            && !self.event(shorter).met.contains(self.carriers(ttl, shorter))
+            && (!has_met || self.may_be_overwritten_first(shorter, ttl))
     }
 
     /// Whether `shorter` may have expired and been freed or overwritten before it met `longer`
@@ -81,15 +81,20 @@ impl Judge<'_> {
     fn may_be_gone_first(&self, shorter: usize, longer: usize) -> bool {
         let carriers = self.carriers(longer, shorter).iter();
         let delivered_at = carriers.map(|it| self.event(it).delivered_at).fold(0, u64::max).min(self.clock);
-        let is_overwritten = !self.item.address.leaf.merges_entries()
+        let is_late = self.item.deadline(shorter) + GRACE_MS < delivered_at + self.limits.skew_ms;
+        self.may_expire_unnoticed(shorter, longer) && (is_late || self.may_be_overwritten_first(shorter, longer))
+    }
+
+    /// Whether a replica may have overwritten `shorter` after its deadline, and received `longer`
+    /// only then.
+    fn may_be_overwritten_first(&self, shorter: usize, longer: usize) -> bool {
+        !self.item.address.leaf.merges_entries()
             && (self.item.writes & self.known.may).any(|write| {
                 let seen = self.event(write).seen;
                 !self.is_before_deadline(write, shorter)
                     && seen.may.has(shorter)
                     && !seen.must.contains(self.carriers(longer, shorter))
-            });
-        self.may_expire_unnoticed(shorter, longer)
-            && (is_overwritten || self.item.deadline(shorter) + GRACE_MS < delivered_at + self.limits.skew_ms)
+            })
     }
 
     /// Whether the claim to an `ivar` may have expired with an earlier one before `later` was made.

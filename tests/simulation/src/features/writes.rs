@@ -67,6 +67,8 @@ pub struct Attempt {
     lease: Option<String>,
     /// The node's `tick_order` at the last repetition. It changes with each call.
     asked: u64,
+    /// Whether its replica was connected when it arrived.
+    was_connected: bool,
 }
 
 pub fn json_request(method: &str, path: &str, body: &Value) -> Request {
@@ -89,7 +91,7 @@ impl Scenario<'_> {
             return Ok(());
         }
         let request = self.add_request(operations);
-        self.attempt(Attempt { node, request, lease: None, asked: 0 })?;
+        self.begin_attempt(node, request)?;
         // A client times out at a disconnected replica, and tries another one.
         let is_timeout = self.members[node.0].fault.is_some();
         if self.requests[request].is_retryable && self.rng.below(12) < if is_timeout { 8 } else { 1 } {
@@ -104,7 +106,7 @@ impl Scenario<'_> {
     pub fn raise_level(&mut self) -> Result<()> {
         let operation = self.draw_operation(self.anchor, LEVEL);
         let request = self.add_request(vec![operation]);
-        self.attempt(Attempt { node: self.anchor, request, lease: None, asked: 0 })
+        self.begin_attempt(self.anchor, request)
     }
 
     fn has_room(&self, key: usize, events: usize) -> bool {
@@ -258,7 +260,7 @@ impl Scenario<'_> {
             self.report.count(Situation::RetryAfterDeadline, is_over);
             self.report.count(Situation::RetryWhileBootstrapping, !self.members[node.0].is_complete);
         }
-        self.attempt(Attempt { node, request, lease: None, asked: 0 })
+        self.begin_attempt(node, request)
     }
 
     /// One item of the request, and the attempts that it has recorded.
@@ -290,13 +292,18 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    fn attempt(&mut self, Attempt { node, request, lease, .. }: Attempt) -> Result<()> {
+    fn begin_attempt(&mut self, node: NodeId, request: usize) -> Result<()> {
+        let was_connected = !matches!(self.members[node.0].fault, Some((Fault::Partition, _)));
+        self.attempt(Attempt { node, request, lease: None, asked: 0, was_connected })
+    }
+
+    fn attempt(&mut self, Attempt { node, request, lease, was_connected, .. }: Attempt) -> Result<()> {
         let mut http = self.requests[request].http.clone();
         http.headers.extend(lease.map(|lease| ("dayfly-lease".into(), lease)));
         let (response, body) = self.send(node, &http)?;
         if let Some(lease) = header(&response, "dayfly-lease") {
             let asked = self.cluster.node(node).tick_order;
-            self.held.push(Attempt { node, request, lease: Some(lease.into()), asked });
+            self.held.push(Attempt { node, request, lease: Some(lease.into()), asked, was_connected });
             return Ok(());
         }
         self.weaken_expired_items();
@@ -313,7 +320,7 @@ impl Scenario<'_> {
             200 | 204 if is_known => {}
             200 | 204 => operations.iter().for_each(|operation| self.record(node, request, operation)),
             503 if code == "not_yet" || code == "no_rights" => {}
-            _ => self.check_rejection(node, request, code, is_known)?,
+            _ => self.check_rejection(node, request, code, is_known, was_connected)?,
         }
         self.check_deadline_is_ahead(node, operations[0].key, &body);
         operations.iter().try_for_each(|operation| self.read_key(node, operation.key))
@@ -442,7 +449,14 @@ impl Scenario<'_> {
         }
     }
 
-    fn check_rejection(&mut self, node: NodeId, request: usize, code: &str, is_known: bool) -> Result<()> {
+    fn check_rejection(
+        &mut self,
+        node: NodeId,
+        request: usize,
+        code: &str,
+        is_known: bool,
+        was_connected: bool,
+    ) -> Result<()> {
         // The rights of decrements whose outcome the replica has not received cannot be sold.
         let mut locked = 0;
         for key in self.requests[request].operations.iter().map(|it| it.key).collect::<Vec<usize>>() {
@@ -470,13 +484,13 @@ impl Scenario<'_> {
             _ => operations.iter().any(may_cause),
         };
         let (item, attempts) = self.attempts_of(request);
-        let member = &self.members[node.0];
+        let is_cut_off = !was_connected && matches!(self.members[node.0].fault, Some((Fault::Partition, _)));
         let is_in_inbox = attempts.any(|it| self.items[item].events[it].delivered_at < self.cluster.now);
         let rule = if attempts.is_empty() || self.is_mixed {
             (!is_justified).then_some(Rule::ExpectedStatus)
         } else if is_known {
             Some(Rule::RetrySucceeds)
-        } else if !self.cluster.node(node).serve_anyone || matches!(member.fault, Some((Fault::Partition, _))) {
+        } else if !self.cluster.node(node).serve_anyone || is_cut_off {
             Some(Rule::RetryIsDeferred)
         } else if is_in_inbox {
             Some(Rule::RetryWaitsForInbox)
