@@ -220,7 +220,7 @@ impl<'v> Draft<'v> {
         match deed {
             Deed::Delete => {
                 let cells = self.cells(|cell| *cell.name == **name && cell.key_type == *data_type);
-                cells.iter().for_each(|cell| self.drop_where(cell, |_, _| true));
+                cells.iter().for_each(|cell| self.delete(cell));
                 Ok(())
             }
             _ => self.perform_at(&Cell::of_key(name, *data_type), deed),
@@ -247,7 +247,7 @@ impl<'v> Draft<'v> {
                     let cells = self.cells(|other| {
                         other.name == cell.name && other.key_type == cell.key_type && other.path.starts_with(&path)
                     });
-                    cells.iter().for_each(|cell| self.drop_where(cell, |_, _| true));
+                    cells.iter().for_each(|cell| self.delete(cell));
                 }
             }
             (leaf, Deed::Count(by)) if leaf.is_counter() => return self.count(cell, *by),
@@ -360,6 +360,17 @@ impl<'v> Draft<'v> {
         let new = self.puts.values().map(|fact| &fact.cell);
         let cells: BTreeSet<&Cell> = self.view.cells().chain(new).filter(|cell| wanted(cell)).collect();
         cells.into_iter().cloned().collect()
+    }
+
+    /// A baseline stays while dots of its writer are missing, since one may be its total.
+    fn delete(&mut self, cell: &Cell) {
+        let view = self.view;
+        self.drop_where(cell, |_, content| match *content {
+            Content::Baseline(_, Dot { writer, seq }, _) => {
+                (1..=view.tail(writer).max(seq.0)).all(|seq| view.has_seen(Dot { writer, seq: Seq(seq) }))
+            }
+            _ => true,
+        });
     }
 
     fn drop_where(&mut self, cell: &Cell, wanted: impl Fn(Dot, &Content) -> bool) {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::ids::dot::{Dot, WriterId};
+use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::observed::Observed;
 use crate::refusal::Refusal;
 use crate::store::{CellRef, EntryRef, Store, Write};
@@ -133,7 +133,13 @@ fn drop_sums(write: &mut Write<'_>, cell: &Cell, anchor: WriterId) {
 pub fn drop_obsolete_deductions(write: &mut Write<'_>, cell: &Cell) {
     let in_force = write.store().baselines_in_force(cell);
     let all = write.store().baselines(cell);
-    let obsolete: Vec<_> = all.filter(|it| in_force.get(&it.1.up_to.writer) != Some(it)).collect();
+    // A baseline can arrive before the total that it applies to.
+    let is_settled = |Dot { writer, seq }: Dot| {
+        let last = write.store().seen(writer).map_or(0, |seen| seen.max());
+        write.store().is_retired(writer) || write.store().has_seen_up_to(writer, seq.max(Seq(last)))
+    };
+    let obsolete: Vec<_> =
+        all.filter(|it| in_force.get(&it.1.up_to.writer) != Some(it) && is_settled(it.1.up_to)).collect();
     obsolete.into_iter().for_each(|(entry, _)| write.drop_entry(entry));
     let all = write.store().repeats(cell);
     let obsolete: Vec<_> = all.filter(|(_, writer)| total_of(write.store(), cell, *writer).is_none()).collect();
@@ -189,6 +195,19 @@ mod tests {
 
     fn run(site: &mut Site, leaf: DataType, operations: &[&str]) -> Result<(), Refusal> {
         operations.iter().try_for_each(|operation| site.run(leaf, operation).map(|_| ()))
+    }
+
+    #[test]
+    fn a_deletion_keeps_a_baseline_whose_total_has_not_arrived() {
+        let (leaf, mut writer, mut newcomer) = (DataType::PnCounter, Site::new(1), Site::new(2));
+        run(&mut writer, leaf, &[r#"{"increment":5}"#, r#"{"increment":1}"#]).unwrap();
+        let baseline = Baseline { leaf, up_to: Dot { writer: WriterId(1), seq: Seq(1) }, total: 5 };
+        let mut write = Write::begin(&mut writer.store, WriterId(1), usize::MAX);
+        write.put(&Cell::of_key("key", leaf).baselines(), &baseline.payload()).unwrap();
+        let dots = write.commit();
+        newcomer.store.join(&writer.store.extract(&dots));
+        run(&mut newcomer, leaf, &[r#"{"delete":true}"#]).unwrap();
+        assert_eq!(Site::agree(&mut writer, &mut newcomer, leaf).as_deref(), Some("1"));
     }
 
     #[test]
