@@ -153,7 +153,12 @@ impl Repair {
         if self.complete || self.wants_replay || self.search.ends_at().is_none_or(|at| at > now) {
             return;
         }
-        if !self.search.is_in_vain(peers.awake(true).next().is_some(), now) {
+        let complete_peer = peers.awake(true).next();
+        if !self.search.is_in_vain(complete_peer.is_some(), now) {
+            // If only other newcomers have answered, no request is open any more.
+            if self.is_idle() && self.to_confirm.is_none() {
+                self.to_confirm = complete_peer.map(str::to_owned);
+            }
             return;
         }
         self.found_nobody = true;

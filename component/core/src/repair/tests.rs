@@ -110,6 +110,22 @@ fn at_once(removals: Removals) -> Released {
 }
 
 #[test]
+fn a_newcomer_that_only_another_newcomer_has_answered_asks_again() {
+    let (mut repair, store) = (Repair::newcomer(BOUNDS), Store::new());
+    let turn = &mut Turn { now: Timestamp(0), chance: &mut || 3 };
+    repair.wake(turn, &store);
+    let ask = tick(&mut repair, 0, peers(&members(&[]))).remove(0).ask;
+    let reply = Reply { from: "newcomer", complete: false, root: store.root(), changed: false, equal: true, bytes: 9 };
+    repair.answered(&answer(ask.session, false), reply, turn, &store);
+
+    // A combiner forwards the records of members, but not their roots.
+    let mut members = members(&["server"]);
+    members.forget_roots();
+    let questions = tick(&mut repair, BOUNDS.bootstrap_ms, peers(&members));
+    assert_eq!(Vec::from_iter(questions.into_iter().map(|it| it.route)), [Route::One("server".into())]);
+}
+
+#[test]
 fn what_a_description_brings_is_not_mixed_with_what_came_before_it() {
     let name = "server".to_owned();
     let members = members(&[&name]);
