@@ -471,7 +471,7 @@ impl Replica {
             && self.claims.is_empty()
             && self.rejections.is_empty()
             && self.firing.is_idle()
-            && !self.has_suspended_triggers()
+            && !(self.inbox_check.is_pending() && self.triggers.has_unchecked())
             && (self.folding.probe.is_none() || !self.can_decide())
     }
 

@@ -213,7 +213,8 @@ impl Witness {
                     ensure!(combined.tally.is_empty(), "who reads the log need not know any writer");
                     self.minds[scene.node].view.join(&self.model, &combined.chunk);
                 }
-                Body::Beat | Body::Wake => {}
+                // The log receives every frame that goes to everyone.
+                Body::Beat | Body::Wake | Body::Probe(_) => {}
                 other => bail!("{other:?} does not belong into the log"),
             }
         }
@@ -568,6 +569,7 @@ impl Witness {
             (&decoded.body, &frame.route),
             (Body::Answer(_) | Body::Near(_) | Body::Members(_) | Body::Link(_), Route::One(_))
                 | (Body::Ask(_), Route::One(_) | Route::Anyone)
+                | (Body::Probe(_), Route::One(_) | Route::Everyone)
                 | (Body::Share(_) | Body::SnapshotDue, Route::Combiner)
                 | (Body::Delta(_), Route::Everyone | Route::Log)
                 | (Body::Beat | Body::Wake | Body::Combined(..), Route::Everyone)

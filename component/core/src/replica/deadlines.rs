@@ -123,6 +123,10 @@ impl Replica {
             self.fire(turn);
             self.follow_changes(TURN_ROWS, turn);
         }
+        // Before the triggers, since nothing asks for another call when the check ends.
+        if self.inbox_check.is_pending() {
+            self.check_inbox(turn);
+        }
         if self.triggers.has_work() {
             self.ask_to_fire(false, turn);
         }
@@ -145,7 +149,7 @@ impl Replica {
         !self.claims.is_empty()
             || !self.rejections.is_empty()
             || self.collector.is_waiting()
-            || self.has_suspended_triggers()
+            || self.inbox_check.is_pending()
     }
 
     fn needs_barrier(&self) -> bool {

@@ -42,8 +42,6 @@ pub(super) struct Firing {
     calls: BTreeMap<u64, OpenCall>,
     /// Those that the host has not taken.
     to_begin: Vec<Call>,
-    /// Whether stored state was joined since the last comparison with a peer.
-    may_be_torn: bool,
 }
 
 struct OpenCall {
@@ -104,27 +102,10 @@ impl Replica {
         self.effects(turn)
     }
 
-    /// Suspends the checks of bounds until the state has been compared with a peer's. Checkpoints
-    /// and the log arrive in pieces, and one piece can bring a value whose deletion or deadline is
-    /// in another. A log can even end in an unfinished snapshot.
-    pub(super) fn suspend_triggers(&mut self) {
-        self.firing.may_be_torn = true;
-        self.inbox_check.doubt();
-    }
-
-    /// Whether a trigger waits for that comparison.
-    pub(super) fn has_suspended_triggers(&self) -> bool {
-        self.firing.may_be_torn && self.triggers.has_unchecked()
-    }
-
     /// Asks for the attempts that are due.
     pub(super) fn ask_to_fire(&mut self, is_last_chance: bool, turn: &mut Turn<'_>) {
-        if self.has_suspended_triggers() {
-            self.check_inbox(turn);
-            self.firing.may_be_torn = !self.inbox_check.is_whole();
-        }
         // A repeated increment counts twice until it is corrected.
-        if self.can_decide() && self.corrections.due.is_none() && !self.firing.may_be_torn {
+        if self.can_decide() && self.corrections.due.is_none() && !self.inbox_check.is_pending() {
             let now = turn.now;
             self.triggers.check(&self.store, &self.views, now, || delay_ms(&self.members, &self.name, turn));
         }

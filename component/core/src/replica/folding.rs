@@ -114,7 +114,9 @@ impl Replica {
     pub(super) fn fold_after_probe(&mut self, turn: &mut Turn<'_>) {
         self.folding.has_lost_probe = false;
         self.follow_ledger();
-        if self.can_decide() && self.has_folding_to_do(turn.now) {
+        // After an outage the inbox may have expired, with writes that the others have folded.
+        let is_current = !self.outage.is_on() && !self.inbox_check.is_pending();
+        if is_current && self.can_decide() && self.has_folding_to_do(turn.now) {
             self.fold(turn);
             self.flush_all(turn);
             self.folding.look_at = turn.now;

@@ -34,6 +34,8 @@ pub(super) struct InboxCheck {
     received: usize,
     /// Whether it has had the state of a peer since the doubt began, so that it may go on if nobody else answers.
     has_compared: bool,
+    /// Whether triggers and folding wait for the end of the doubt too.
+    is_required: bool,
 }
 
 #[derive(Debug)]
@@ -63,11 +65,24 @@ struct Peer {
 impl InboxCheck {
     /// A newcomer lacks what was confirmed before it had an inbox, if the peer that fills it has not read that yet.
     pub fn new(is_founder: bool) -> Self {
-        Self { state: if is_founder { State::Whole } else { State::Doubted }, received: 0, has_compared: true }
+        let state = if is_founder { State::Whole } else { State::Doubted };
+        Self { state, received: 0, has_compared: true, is_required: false }
     }
 
     pub fn doubt(&mut self) {
-        *self = Self { state: State::Doubted, received: 0, has_compared: false };
+        *self = Self { state: State::Doubted, received: 0, has_compared: false, is_required: self.is_pending() };
+    }
+
+    /// Starts a check without which the replica neither folds nor fires triggers, because its state
+    /// may be far behind or lack a part of some change.
+    pub fn require(&mut self) {
+        self.doubt();
+        self.is_required = true;
+    }
+
+    /// Whether such a check has yet to end.
+    pub fn is_pending(&self) -> bool {
+        self.is_required && !self.is_whole()
     }
 
     pub fn count(&mut self, bytes: usize) {
@@ -105,7 +120,7 @@ impl Replica {
     /// Notes that this replica includes the state that a peer had at this root.
     pub(super) fn include(&mut self, peer: &str, root: Digest) {
         self.members.include(peer, root);
-        let InboxCheck { state, received, has_compared } = &mut self.inbox_check;
+        let InboxCheck { state, received, has_compared, .. } = &mut self.inbox_check;
         match state {
             State::Whole if self.members.get(peer).is_some_and(|member| member.complete) => *received = 0,
             State::Asking { peers, .. } => {

@@ -60,6 +60,7 @@ impl Replica {
         let long_ms = self.pace().wait_ms / 2;
         if self.outage.began.take().is_some_and(|at| now.since_ms(at) > long_ms) {
             self.outage.long_ended = Some(now);
+            self.inbox_check.require();
         } else if self.outage.long_ended.is_none_or(|at| now.since_ms(at) > 4 * long_ms) {
             // Whatever is folded from now on includes the late writes.
             (self.outage, self.store.late) = (Outage::default(), Late::default());

@@ -85,10 +85,12 @@ impl Replica {
         self.effects(turn)
     }
 
-    /// A replica that is asleep or bootstrapping checks no trigger between two pieces anyway.
+    /// One piece of a checkpoint or the log can bring a value whose deletion or deadline is in
+    /// another, and a log can end in an unfinished snapshot. A replica that is asleep or
+    /// bootstrapping decides nothing between two pieces anyway.
     fn note_joined_piece(&mut self, root_before: Digest) {
         if self.is_awake && self.repair.is_complete() && self.store.root() != root_before {
-            self.suspend_triggers();
+            self.inbox_check.require();
         }
     }
 

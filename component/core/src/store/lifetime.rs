@@ -268,8 +268,8 @@ impl Item<'_> {
     }
 
     /// The covers that lie in no lifetime, or name only removed entries. A cover can arrive before
-    /// what it names, and nothing shows whether a missing generation is gone or still to come. Those
-    /// of an expired lifetime are collected with its statements.
+    /// what it names, and nothing shows whether a missing generation is gone or still to come.
+    /// Those of an expired lifetime are collected with its statements.
     pub fn obsolete_covers(&self) -> impl Iterator<Item = EntryRef> + '_ {
         let is_removed =
             |dot: &Dot| dot.writer != WriterId(0) && self.store.has_seen(*dot) && !self.store.is_live(*dot);

@@ -146,6 +146,27 @@ fn a_replica_that_is_cut_off_for_longer_than_the_retention_loses_nothing() {
 }
 
 #[test]
+fn a_replica_compares_its_state_after_a_long_outage_before_it_folds() {
+    for eighths in 4..24 {
+        let (mut world, a, b) = pair();
+        world.count(a, 8);
+        world.pass(eighths * RETENTION_MS / 8);
+        world.cut_off(b);
+        operate(&mut world.cluster, a, "n", COUNTER, Deed::Delete);
+        world.count(a, 16);
+        world.pass(2 * RETENTION_MS);
+        let root = world.store(b).root();
+        // Only the responses to its own requests can show it what it lacks.
+        world.let_pass(|body| matches!(body, Body::Probe(_) | Body::Ask(_) | Body::Answer(_) | Body::Near(_)));
+        world.cluster.reconnect(b);
+        world.until("it changes", |world| world.store(b).root() != root);
+        assert_eq!(world.sums(b), 0, "it has summed deleted totals, {eighths} eighths after the last write");
+        world.cluster.filter = None;
+        world.assert_count(16);
+    }
+}
+
+#[test]
 fn what_was_under_way_when_the_outage_began_counts_once() {
     for (halves, is_frozen) in (1..12).flat_map(|halves| [(halves, false), (halves, true)]) {
         let (mut world, a, b) = pair();
