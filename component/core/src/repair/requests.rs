@@ -155,7 +155,7 @@ impl Repair {
         }
         let complete_peer = peers.awake(true).next();
         if !self.search.is_in_vain(complete_peer.is_some(), now) {
-            // If only other newcomers have answered, no request is open any more.
+            // If only bootstrapping replicas have responded, no request is open any more.
             if self.is_idle() && self.to_confirm.is_none() {
                 self.to_confirm = complete_peer.map(str::to_owned);
             }

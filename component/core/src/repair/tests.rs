@@ -110,12 +110,12 @@ fn at_once(removals: Removals) -> Released {
 }
 
 #[test]
-fn a_newcomer_that_only_another_newcomer_has_answered_asks_again() {
+fn bootstrap_retries_if_only_an_incomplete_peer_responded() {
     let (mut repair, store) = (Repair::newcomer(BOUNDS), Store::new());
     let turn = &mut Turn { now: Timestamp(0), chance: &mut || 3 };
     repair.wake(turn, &store);
     let ask = tick(&mut repair, 0, peers(&members(&[]))).remove(0).ask;
-    let reply = Reply { from: "newcomer", complete: false, root: store.root(), changed: false, equal: true, bytes: 9 };
+    let reply = Reply { from: "peer", complete: false, root: store.root(), changed: false, equal: true, bytes: 9 };
     repair.answered(&answer(ask.session, false), reply, turn, &store);
 
     // A combiner forwards the records of members, but not their roots.

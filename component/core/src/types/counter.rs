@@ -199,15 +199,15 @@ mod tests {
 
     #[test]
     fn a_deletion_keeps_a_baseline_whose_total_has_not_arrived() {
-        let (leaf, mut writer, mut newcomer) = (DataType::PnCounter, Site::new(1), Site::new(2));
+        let (leaf, mut writer, mut deleter) = (DataType::PnCounter, Site::new(1), Site::new(2));
         run(&mut writer, leaf, &[r#"{"increment":5}"#, r#"{"increment":1}"#]).unwrap();
         let baseline = Baseline { leaf, up_to: Dot { writer: WriterId(1), seq: Seq(1) }, total: 5 };
         let mut write = Write::begin(&mut writer.store, WriterId(1), usize::MAX);
         write.put(&Cell::of_key("key", leaf).baselines(), &baseline.payload()).unwrap();
         let dots = write.commit();
-        newcomer.store.join(&writer.store.extract(&dots));
-        run(&mut newcomer, leaf, &[r#"{"delete":true}"#]).unwrap();
-        assert_eq!(Site::agree(&mut writer, &mut newcomer, leaf).as_deref(), Some("1"));
+        deleter.store.join(&writer.store.extract(&dots));
+        run(&mut deleter, leaf, &[r#"{"delete":true}"#]).unwrap();
+        assert_eq!(Site::agree(&mut writer, &mut deleter, leaf).as_deref(), Some("1"));
     }
 
     #[test]
