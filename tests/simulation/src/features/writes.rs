@@ -292,8 +292,12 @@ impl Scenario<'_> {
         Ok(())
     }
 
+    fn is_partitioned(&self, node: NodeId) -> bool {
+        matches!(self.members[node.0].fault, Some((Fault::Partition, _)))
+    }
+
     fn begin_attempt(&mut self, node: NodeId, request: usize) -> Result<()> {
-        let was_connected = !matches!(self.members[node.0].fault, Some((Fault::Partition, _)));
+        let was_connected = !self.is_partitioned(node);
         self.attempt(Attempt { node, request, lease: None, asked: 0, was_connected })
     }
 
@@ -484,7 +488,7 @@ impl Scenario<'_> {
             _ => operations.iter().any(may_cause),
         };
         let (item, attempts) = self.attempts_of(request);
-        let is_cut_off = !was_connected && matches!(self.members[node.0].fault, Some((Fault::Partition, _)));
+        let is_cut_off = !was_connected && self.is_partitioned(node);
         let is_in_inbox = attempts.any(|it| self.items[item].events[it].delivered_at < self.cluster.now);
         let rule = if attempts.is_empty() || self.is_mixed {
             (!is_justified).then_some(Rule::ExpectedStatus)

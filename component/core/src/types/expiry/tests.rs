@@ -5,6 +5,7 @@ use crate::ids::dot::{Seq, WriterId};
 use crate::ids::intervals::DotSet;
 use crate::ids::observed::Observed;
 use crate::types::site::Site;
+use crate::wire::chunk::Chunk;
 
 const START: u64 = 1_800_000_000_000;
 
@@ -16,6 +17,12 @@ fn at(mut site: Site, ms: u64) -> Site {
 
 fn run(site: &mut Site, data_type: DataType, operation: &str) {
     site.run(data_type, operation).unwrap_or_else(|refusal| panic!("{operation}: {}", refusal.message()));
+}
+
+/// The part of a site's state that covers one writer.
+fn piece(site: &Site, writer: u128) -> Chunk {
+    let writer = WriterId(writer);
+    site.store.extract(&DotSet::from_iter([(writer, site.store.seen(writer).unwrap().into_owned())]))
 }
 
 #[test]
@@ -44,10 +51,6 @@ fn a_snapshot_that_spans_a_collection_keeps_expired_totals_hidden() {
     run(&mut first, counter, r#"{"increment":100,"expires_in":1}"#);
     second.take(&first);
     run(&mut second, counter, r#"{"increment":1}"#);
-    let piece = |site: &Site, writer| {
-        let writer = WriterId(writer);
-        site.store.extract(&DotSet::from_iter([(writer, site.store.seen(writer).unwrap().into_owned())]))
-    };
     let before = piece(&second, 1);
     second.set_clock(Timestamp(START + 20_000));
     second.store.collect_expired(Timestamp(START + 5_000));
@@ -78,9 +81,7 @@ fn a_write_between_the_two_collections_revives_nothing_at_a_peer() {
         run(&mut second, counter, operation);
 
         // The peer receives what the write has changed, but not the collection.
-        let writer = WriterId(2);
-        let dots = DotSet::from_iter([(writer, second.store.seen(writer).unwrap().into_owned())]);
-        first.store.join(&second.store.extract(&dots));
+        first.store.join(&piece(&second, 2));
         assert_eq!(first.read(counter), second.read(counter), "{operation}");
     }
 }
