@@ -36,7 +36,7 @@ pub use compare::Lack;
 pub use exact::Difference;
 pub use expiry::{ItemKey, TtlFormat};
 pub use leases::Lease;
-pub use lifetime::{Item, Lifetime, Piece as ItemPiece};
+pub use lifetime::{GRACE_MS, Item, Lifetime, Piece as ItemPiece};
 pub use retired::{Late, Ledger};
 pub use state::{CellRef, EntryRef, Joined, Store};
 pub use touched::{Change, Feed, Names};

@@ -7,12 +7,10 @@
 use super::Replica;
 use super::barrier::{Mark, PROBE_MS};
 use super::deadlines::Deadline;
-use crate::store::TtlFormat;
+use crate::store::{GRACE_MS, TtlFormat};
 use crate::time::{Timestamp, Turn};
 use crate::wire::formats::Formats;
 
-/// How long an extension may take to reach the broker. Hosts wait less for a confirmation.
-const GRACE_MS: u64 = 15_000;
 /// Collections happen at multiples of this, so that replicas pass through the same state digests.
 const ROUND_MS: u64 = 5_000;
 /// How long a collection waits for its probe and for the check of the inbox.

@@ -199,7 +199,8 @@ impl Store {
         pieces
     }
 
-    fn tail(&self, writer: WriterId) -> u64 {
+    /// The greatest sequence number that it has seen of a writer, or 0.
+    pub fn tail(&self, writer: WriterId) -> u64 {
         self.writers.find(writer).map_or(0, |index| self.writers.get(index).tail())
     }
 

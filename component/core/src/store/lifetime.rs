@@ -27,8 +27,10 @@ use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::{Cover, Expiry, Form, Span, target};
 
+/// How long an extension may take to reach the broker. Hosts wait less for a confirmation.
+pub const GRACE_MS: u64 = 15_000;
 /// How soon after a deadline a peer may collect: the grace period, less a margin for its clock.
-const EARLIEST_COLLECTION_MS: u64 = 10_000;
+const EARLIEST_COLLECTION_MS: u64 = GRACE_MS - 5_000;
 
 /// A period in which an item exists without a break.
 #[derive(Clone, Debug)]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::ids::observed::Observed;
@@ -35,6 +36,8 @@ pub struct Write<'s> {
     counts: Vec<Count>,
     /// The items whose value needed no entry, because it or a better one was already there.
     skipped: Vec<Skipped>,
+    /// When the latest of the TTLs that it has replaced was set.
+    replaced_ttl: Option<Stamp>,
 }
 
 /// A counter whose writer has a new total.
@@ -75,6 +78,7 @@ impl<'s> Write<'s> {
             observed: None,
             counts: Vec::new(),
             skipped: Vec::new(),
+            replaced_ttl: None,
         }
     }
 
@@ -86,6 +90,16 @@ impl<'s> Write<'s> {
     /// The items that were skipped so far.
     pub fn skipped(&self) -> &[Skipped] {
         &self.skipped
+    }
+
+    /// Notes that it replaces a TTL with this stamp.
+    pub fn note_replaced_ttl(&mut self, stamp: Stamp) {
+        self.replaced_ttl = self.replaced_ttl.max(Some(stamp));
+    }
+
+    /// The greatest stamp of the TTLs that it has replaced so far.
+    pub fn replaced_ttl(&self) -> Option<Stamp> {
+        self.replaced_ttl
     }
 
     /// The state with the changes so far.

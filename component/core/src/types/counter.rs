@@ -135,8 +135,8 @@ pub fn drop_obsolete_deductions(write: &mut Write<'_>, cell: &Cell) {
     let all = write.store().baselines(cell);
     // A baseline can arrive before the total that it applies to.
     let is_settled = |Dot { writer, seq }: Dot| {
-        let last = write.store().seen(writer).map_or(0, |seen| seen.max());
-        write.store().is_retired(writer) || write.store().has_seen_up_to(writer, seq.max(Seq(last)))
+        let store = write.store();
+        store.is_retired(writer) || store.has_seen_up_to(writer, seq.max(Seq(store.tail(writer))))
     };
     let obsolete: Vec<_> =
         all.filter(|it| in_force.get(&it.1.up_to.writer) != Some(it) && is_settled(it.1.up_to)).collect();

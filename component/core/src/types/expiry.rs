@@ -104,6 +104,9 @@ pub fn write_item(
     let superseded = superseded(write, &item, cell, keeps_expired)?;
 
     let made = write.made();
+    if let (Some(_), Some((_, replaced))) = (ttl, current) {
+        write.note_replaced_ttl(replaced.stamp);
+    }
     write.drop_entries(superseded);
     apply(write, &cell.in_generation(generation))?;
     match expiry.filter(|_| ttl.is_some() || write.made() > made) {

@@ -68,7 +68,8 @@ impl Once {
             .map(|(dot, cell, element)| Overwritten::new(cell, element, dot))
             .take(OVERWRITTEN_MAX)
             .collect();
-        let effect = Effect(write.made(), added.collect()).with_items(&overwritten, write.skipped());
+        let effect =
+            Effect(write.made(), added.collect()).with_notes(&overwritten, write.skipped(), write.replaced_ttl());
         let record = Recorded(self.key.clone(), self.digest_text(), Some(effect));
         let element = serde_json::to_vec(&record).expect("texts and numbers can be JSON");
         if element.len() > PAYLOAD_MAX_BYTES {

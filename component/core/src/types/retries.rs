@@ -216,7 +216,9 @@ impl Retried {
                 let own = Expiry::of_payload(store.payload(entry));
                 let overrules = |other: Expiry| {
                     let is_between = self.0[0].stamp < other.stamp && other.stamp < own.stamp;
-                    is_between && own.stamp.time() < other.at
+                    // The retry may have replaced an extension of `other`, which is gone for good.
+                    let may_be_outdated = other.stamp < attempt.effect.replaced_ttl() && other.ends_before(own);
+                    is_between && own.stamp.time() < other.at && !may_be_outdated
                 };
                 if item.is_dispensable(entry, own.stamp == attempt.stamp, overrules) {
                     stale.insert(store.dot(entry));

@@ -95,6 +95,31 @@ fn a_late_retry_does_not_shorten_an_extended_ttl() {
 }
 
 #[test]
+fn a_retry_that_replaced_an_extension_does_not_yield_to_an_older_ttl() {
+    let (counter, [mut first, mut second]) = (DataType::GCounter, sites(true));
+    first.run_once(counter, r#"{"increment":5,"expires_in":600}"#);
+    first.run(counter, r#"{"increment":1,"expires_in":10}"#).unwrap();
+    second.run(counter, r#"{"increment":2,"expires_in":600}"#).unwrap();
+    second.run_once(counter, r#"{"increment":5,"expires_in":600}"#);
+    settle(&mut first, &mut second, counter);
+    first.set_time(first.stamp.time().plus_ms(60_000));
+    assert_eq!(first.read(counter).as_deref(), Some("8"));
+}
+
+#[test]
+fn a_late_retry_does_not_extend_a_shortened_ttl() {
+    let (counter, [mut first, mut second]) = (DataType::GCounter, sites(true));
+    first.run(counter, r#"{"increment":2,"expires_in":600}"#).unwrap();
+    second.take(&first);
+    first.run_once(counter, r#"{"increment":5,"expires_in":600}"#);
+    first.run(counter, r#"{"increment":1,"expires_in":10}"#).unwrap();
+    second.run_once(counter, r#"{"increment":5,"expires_in":600}"#);
+    assert_eq!(settle(&mut first, &mut second, counter).as_deref(), Some("8"));
+    first.set_time(first.stamp.time().plus_ms(60_000));
+    assert_eq!(first.read(counter), None);
+}
+
+#[test]
 fn two_writes_retried_in_the_opposite_order_do_not_remove_each_other() {
     for (data_type, [first, second], expected) in [
         (DataType::LwwRegister, [r#"{"set":1}"#, r#"{"set":2}"#], "2"),

@@ -71,6 +71,11 @@ pub struct Cover {
 }
 
 impl Expiry {
+    /// Whether an item expires sooner under this deadline than under the other.
+    pub fn ends_before(self, other: Self) -> bool {
+        !self.is_lifted && (other.is_lifted || self.at < other.at)
+    }
+
     /// Encodes a plain statement.
     pub fn payload(self, leaf: DataType, element: &[u8]) -> Vec<u8> {
         self.encode(&[], leaf, element)

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::expiry::target;
+use crate::ids::clock::Stamp;
 use crate::ids::digest::hash;
 use crate::ids::dot::{Dot, Seq};
 use crate::values::cell::{Cell, DataType, IN_PAIR};
@@ -84,28 +85,38 @@ impl Skipped {
 }
 
 impl Effect {
-    /// Adds the overwritten entries and the skipped items. They are stored as the name and the path
-    /// of a counter of type 0, which members of older formats ignore. Its amount is 1 if any item
-    /// was skipped.
-    pub fn with_items(mut self, overwritten: &[Overwritten], skipped: &[Skipped]) -> Self {
-        if !overwritten.is_empty() || !skipped.is_empty() {
+    /// Adds the overwritten entries, the skipped items and the stamp of a replaced TTL. They are
+    /// stored as the name, the path and the dot offset of a counter of type 0, which members of
+    /// older formats ignore. Its amount is 1 if any item was skipped.
+    pub fn with_notes(mut self, overwritten: &[Overwritten], skipped: &[Skipped], replaced_ttl: Option<Stamp>) -> Self {
+        if !overwritten.is_empty() || !skipped.is_empty() || replaced_ttl.is_some() {
             let texts: Vec<String> = overwritten.iter().map(|it| format!("{:08x}{:x}", it.hash, it.seq)).collect();
             let named = if skipped.len() <= SKIPPED_MAX { skipped } else { &[] };
             let path = named.iter().map(|item| item.text()).collect();
-            self.1.push(Added(texts.join(" "), path, 0, 0, (!skipped.is_empty()).into(), None));
+            let Stamp(replaced_ttl) = replaced_ttl.unwrap_or_default();
+            self.1.push(Added(texts.join(" "), path, 0, replaced_ttl, (!skipped.is_empty()).into(), None));
         }
         self
     }
 
+    fn notes(&self) -> impl Iterator<Item = &Added> {
+        self.1.iter().filter(|added| added.2 == 0)
+    }
+
+    /// The greatest stamp of the TTLs that the request has replaced, or the least of all stamps.
+    pub fn replaced_ttl(&self) -> Stamp {
+        self.notes().map(|note| Stamp(note.3)).max().unwrap_or_default()
+    }
+
     /// Whether the request may have skipped this item. Older formats do not record it.
     pub fn may_have_skipped(&self, item: Skipped) -> bool {
-        let mut notes = self.1.iter().filter(|added| added.2 == 0 && added.4 != 0);
+        let mut notes = self.notes().filter(|note| note.4 != 0);
         notes.any(|Added(_, named, ..)| named.is_empty() || named.contains(&item.text()))
     }
 
     /// The entries that the request has overwritten.
     pub fn overwritten(&self) -> impl Iterator<Item = Overwritten> + '_ {
-        let texts = self.1.iter().filter(|added| added.2 == 0).flat_map(|added| added.0.split(' '));
+        let texts = self.notes().flat_map(|note| note.0.split(' '));
         texts.filter_map(|text| {
             let (hash, seq) = text.split_at_checked(8)?;
             Some(Overwritten { hash: u32::from_str_radix(hash, 16).ok()?, seq: u64::from_str_radix(seq, 16).ok()? })
