@@ -183,9 +183,23 @@ impl Seat {
 
     /// Makes the broker answer.
     pub(super) async fn probe(&self) -> Result<(), BrokerError> {
-        let channel = self.channel().await?;
-        let _ = channel.close(lapin::protocol::constants::REPLY_SUCCESS, "done".into()).await;
-        Ok(())
+        let round_trip = async {
+            let channel = self.channel().await?;
+            let _ = channel.close(lapin::protocol::constants::REPLY_SUCCESS, "done".into()).await;
+            Ok(())
+        };
+        // A request that is made while lapin closes a broken connection may never complete.
+        let closed = async {
+            while self.shared.connection.status().connected() {
+                sleep(LOOK_EVERY).await;
+            }
+            Err(BrokerError::Unreachable("the connection was closed".to_owned()))
+        };
+        tokio::select! {
+            biased;
+            outcome = round_trip => outcome,
+            error = closed => error,
+        }
     }
 
     /// Why the broker takes no messages over the connection, if it does not. Nothing can be asked over it meanwhile, not even
