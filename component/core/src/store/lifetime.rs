@@ -186,6 +186,11 @@ impl Item<'_> {
         self.lifetimes.iter().find(|lifetime| lifetime.includes(time))
     }
 
+    /// The last TTL that was set before this stamp.
+    pub fn ttl_before(&self, stamp: Stamp) -> Option<Expiry> {
+        self.statements().map(|(_, it)| it.expiry).filter(|it| it.stamp < stamp).max_by_key(|it| it.stamp)
+    }
+
     /// Whether some statement needs member format 6.
     pub fn has_spans(&self) -> bool {
         self.statements().any(|(_, statement)| statement.has_span)

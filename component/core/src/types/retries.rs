@@ -214,10 +214,12 @@ impl Retried {
                 let ((cell, element), true) = item_of(store, entry) else { continue };
                 let item = store.item(&cell, element);
                 let own = Expiry::of_payload(store.payload(entry));
+                // The retry may have replaced an extension of the TTL that would apply without it.
+                let may_be_outdated = item
+                    .ttl_before(own.stamp)
+                    .is_some_and(|it| it.stamp < attempt.effect.replaced_ttl() && it.ends_before(own));
                 let overrules = |other: Expiry| {
                     let is_between = self.0[0].stamp < other.stamp && other.stamp < own.stamp;
-                    // The retry may have replaced an extension of `other`, which is gone for good.
-                    let may_be_outdated = other.stamp < attempt.effect.replaced_ttl() && other.ends_before(own);
                     is_between && own.stamp.time() < other.at && !may_be_outdated
                 };
                 if item.is_dispensable(entry, own.stamp == attempt.stamp, overrules) {

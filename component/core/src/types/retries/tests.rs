@@ -107,6 +107,24 @@ fn a_retry_that_replaced_an_extension_does_not_yield_to_an_older_ttl() {
 }
 
 #[test]
+fn a_retry_that_replaced_an_extension_does_not_yield_to_an_overruled_ttl() {
+    let (counter, [mut first, mut second]) = (DataType::GCounter, sites(true));
+    let start = first.stamp.time();
+    let mut third = Site::new(WriterId::fresh(start, &mut || 3 << 32).with_generations().0);
+    first.run_once(counter, r#"{"increment":5,"expires_in":null}"#);
+    third.set_clock(start.plus_ms(200));
+    third.run(counter, r#"{"increment":10,"expires_in":null}"#).unwrap();
+    first.set_clock(start.plus_ms(500));
+    first.run(counter, r#"{"increment":1,"expires_in":10}"#).unwrap();
+    second.run(counter, r#"{"increment":2,"expires_in":600}"#).unwrap();
+    second.run_once(counter, r#"{"increment":5,"expires_in":null}"#);
+    first.take(&third);
+    settle(&mut first, &mut second, counter);
+    first.set_time(first.stamp.time().plus_ms(60_000));
+    assert_eq!(first.read(counter).as_deref(), Some("18"));
+}
+
+#[test]
 fn a_late_retry_does_not_extend_a_shortened_ttl() {
     let (counter, [mut first, mut second]) = (DataType::GCounter, sites(true));
     first.run(counter, r#"{"increment":2,"expires_in":600}"#).unwrap();
