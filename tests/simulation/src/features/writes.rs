@@ -120,7 +120,7 @@ impl Scenario<'_> {
         }
         let (value, mut json) = self.draw_value(item);
         let address = self.items[item].address.clone();
-        // The guarantees do not say whether an addition that has no effect sets a TTL.
+        // An ignored addition sets no TTL, and the model cannot always tell that it is ignored.
         let is_final =
             address.leaf == DataType::TwoPSet && self.items[item].events.iter().any(|it| it.value == Some(OFF));
         let ttl = (self.keys[key].has_ttls && !is_final).then(|| self.draw_ttl(node)).flatten();
@@ -370,11 +370,17 @@ impl Scenario<'_> {
             if observation.is_some() {
                 // A read has not observed what was already removed or overwritten. Nor does its
                 // context cover a first attempt that had arrived ahead of its writer's other
-                // frames.
+                // frames, or an increment that is part of a total that had.
                 let may_be_erased = |write| seen.may.any(|other| judge.may_erase(other, write));
                 let may_be_duplicate = |it| !((judge.event(it).seen.may & judge.attempts(it)) - seen.must).is_empty();
-                unexpired.must =
-                    unexpired.must.filter(|it| !judge.attempts(it).any(may_be_erased) && !may_be_duplicate(it));
+                let may_be_ahead = (seen.may - seen.must) & item.writes;
+                let may_be_in_later_total = |it| {
+                    is_counter(item.address.leaf)
+                        && may_be_ahead.any(|later| later > it && judge.event(later).node == judge.event(it).node)
+                };
+                unexpired.must = unexpired.must.filter(|it| {
+                    !judge.attempts(it).any(may_be_erased) && !may_be_duplicate(it) && !may_be_in_later_total(it)
+                });
             }
             let may_be_redundant = operation.value.is_some_and(|value| {
                 (fates.possible - item.attempts_of(request)).any(|other| match item.address.leaf {
@@ -384,11 +390,14 @@ impl Scenario<'_> {
                     _ => false,
                 })
             });
+            let is_ignored = item.address.leaf == TwoPSet
+                && operation.value == Some(ON)
+                && fates.required.any(|other| judge.value(other) == OFF);
             let event = Event {
                 request,
                 attempts: EventSet::default(),
                 value: operation.value,
-                deadline,
+                deadline: deadline.filter(|_| !is_ignored),
                 node,
                 at: self.cluster.now,
                 clock: self.clock(node),
