@@ -264,6 +264,10 @@ impl Item<'_> {
     pub fn is_dispensable(&self, statement: EntryRef, sets_ttl: bool, is_substitute: impl Fn(Expiry) -> bool) -> bool {
         let Some((lifetime, own)) = self.statements().find(|(_, it)| it.entry == statement) else { return false };
         let pieces = self.pieces_of(lifetime);
+        if pieces.is_empty() && lifetime.may_be_half_collected(self.store.now()) {
+            // Without it, a TTL that it has overruled would apply to the next write.
+            return false;
+        }
         // An expired statement waits for collection, since its pieces may still be on their way.
         let is_idle = pieces.is_empty() && !lifetime.has_expired(self.store.now());
         let follows_own = |piece: &Piece| precedes(self.name_of(*piece), own.dot);

@@ -125,6 +125,26 @@ fn a_retry_that_replaced_an_extension_does_not_yield_to_an_overruled_ttl() {
 }
 
 #[test]
+fn collecting_a_retried_write_does_not_revive_an_overruled_ttl() {
+    let (set, [mut first, mut second]) = (DataType::OrSet, sites(true));
+    let start = first.stamp.time();
+    let mut third = Site::new(WriterId::fresh(start, &mut || 3 << 32).with_generations().0);
+    third.set_clock(start);
+    third.run(set, r#"{"add":[1],"expires_in":600}"#).unwrap();
+    first.set_clock(start.plus_ms(500));
+    first.run_once(set, r#"{"add":[1],"expires_in":5}"#);
+    second.run_once(set, r#"{"add":[1],"expires_in":5}"#);
+    first.take(&third);
+    settle(&mut first, &mut second, set);
+    first.set_clock(start.plus_ms(30_000));
+    first.store.collect_expired(start.plus_ms(15_000));
+    first.merge_attempts();
+    first.run(set, r#"{"add":[1]}"#).unwrap();
+    first.set_clock(start.plus_ms(700_000));
+    assert_eq!(first.read(set).as_deref(), Some("[1]"));
+}
+
+#[test]
 fn a_late_retry_does_not_extend_a_shortened_ttl() {
     let (counter, [mut first, mut second]) = (DataType::GCounter, sites(true));
     first.run(counter, r#"{"increment":2,"expires_in":600}"#).unwrap();
