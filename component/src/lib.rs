@@ -17,10 +17,11 @@ use std::cell::{Cell, RefCell};
 
 use bindings::exports::dayfly::replica::types::Effects;
 use bindings::exports::dayfly::replica::{
-    access, api, bursts, calls, changes, checkpoint, folding, inbox, journal, leases, lifecycle, log_check, moving,
-    outbox, overlay,
+    access, api, bursts, calls, changes, checkpoint, folding, idempotency, inbox, journal, leases, lifecycle,
+    log_check, moving, outbox, overlay,
 };
 use dayfly_core::api::{Gate, Pass};
+use dayfly_core::config::KeyLimits;
 use dayfly_core::effect::{Part, Receipt};
 use dayfly_core::keys::{ClusterKeys, TokenKeys};
 use dayfly_core::replica::{KeyState, Replica};
@@ -38,7 +39,8 @@ thread_local! {
     static GATE: RefCell<Option<Gate>> = const { RefCell::new(None) };
     /// Whether the replica is to keep the cluster from folding.
     static HOLDS_FOLDING: Cell<bool> = const { Cell::new(false) };
-    /// These two are kept until the replica starts.
+    /// These three are kept until the replica starts.
+    static KEY_LIMITS: Cell<Option<KeyLimits>> = const { Cell::new(None) };
     static TRIGGER_HOSTS: RefCell<Option<Hosts>> = const { RefCell::new(None) };
     static CLUSTER_KEYS: RefCell<Option<ClusterKeys>> = const { RefCell::new(None) };
 }
@@ -203,6 +205,17 @@ impl folding::Guest for Component {
     }
 }
 
+impl idempotency::Guest for Component {
+    fn set_limits(window_ms: u64, budget_bytes: Option<u64>) -> Result<(), String> {
+        if REPLICA.with_borrow(Option::is_some) {
+            return Err("the limits of idempotency keys must be set before the replica starts".to_owned());
+        }
+        let limits = KeyLimits { window_ms, budget_bytes }.check().map_err(|error| error.to_string())?;
+        KEY_LIMITS.set(Some(limits));
+        Ok(())
+    }
+}
+
 impl leases::Guest for Component {
     fn reconnected() {
         with_replica(|replica, _| replica.reconnected());
@@ -257,6 +270,7 @@ fn begin(
         let (mut replica, effects) = with_turn(make)?;
         replica.set_cluster_keys(CLUSTER_KEYS.take().unwrap_or_default());
         replica.allow_calls(TRIGGER_HOSTS.take().unwrap_or_default());
+        replica.limit_keys(KEY_LIMITS.take().unwrap_or_default());
         if HOLDS_FOLDING.get() {
             replica.hold_folding();
         }

@@ -20,6 +20,7 @@ mod query;
 mod routes;
 mod scope;
 mod token;
+mod usage;
 mod view;
 
 use std::rc::Rc;
@@ -39,9 +40,10 @@ pub(crate) use header::has_already;
 pub(crate) use look::{Look, Part};
 pub(crate) use page::{KeysPage, MembersPage, NamesPage, ValuesPage};
 pub use token::{TOKEN_MAX_WRITERS, Token};
+pub(crate) use usage::UsageQuery;
 pub(crate) use view::{
     ClockView, CombiningView, DroppedView, FoldingView, LeasesView, LogView, MemberView, RepairView, StatusView,
-    TrafficView, TriggersView,
+    TrafficView, TriggersView, UsageView,
 };
 
 /// A request that has the right form.
@@ -65,6 +67,11 @@ pub(crate) struct Call {
 }
 
 impl Call {
+    /// Whether it names writes that the replica must have.
+    pub fn has_token(&self) -> bool {
+        self.after.is_some() || self.observed.is_some()
+    }
+
     /// The writes that a replica must have before it answers. A removal waits for what was read, or it would leave that behind.
     pub fn awaited(&self) -> impl Iterator<Item = (WriterId, Seq)> + '_ {
         let read = self.after_read.iter().chain(self.observed.as_deref()).flat_map(|read| &read.writers);
@@ -90,6 +97,7 @@ pub(crate) enum Kind {
         answer: WriteAnswer,
     },
     Keys(KeysPage),
+    Usage(UsageQuery),
     Members(MembersPage),
     View {
         name: String,

@@ -46,6 +46,34 @@ pub struct Config {
 /// 1 KiB key, a 2 KiB path) fits a frame of 64 KiB.
 pub const FRAME_SLACK_BYTES: u32 = 8 * 1024;
 
+/// The limits of the idempotency keys that callers choose, as in `wit/idempotency.wit`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyLimits {
+    /// How long a key is kept: 1 min to 7 days.
+    pub window_ms: u64,
+    /// How much memory the keys may take: 1 MiB to 2 GiB. `None`: as much as the store.
+    pub budget_bytes: Option<u64>,
+}
+
+impl Default for KeyLimits {
+    fn default() -> Self {
+        Self { window_ms: 24 * 3_600_000, budget_bytes: None }
+    }
+}
+
+impl KeyLimits {
+    /// Rejects what is out of bounds, naming the field.
+    pub fn check(self) -> Result<Self, ConfigError> {
+        if !(60_000..=604_800_000).contains(&self.window_ms) {
+            return Err(ConfigError { field: "window-ms", bound: "60000 to 604800000" });
+        }
+        if self.budget_bytes.is_some_and(|bytes| !(1 << 20..=2 << 30).contains(&bytes)) {
+            return Err(ConfigError { field: "budget-bytes", bound: "1048576 to 2147483648" });
+        }
+        Ok(self)
+    }
+}
+
 /// Why a configuration was refused; nothing was started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {

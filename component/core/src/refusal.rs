@@ -73,6 +73,8 @@ pub enum Refusal {
     ViewTooLarge,
     /// The idempotency key was used for another request.
     KeyReused,
+    /// The client of a sequenced key has already used a higher number.
+    KeyOutdated,
     /// A member runs an earlier version, which would drop what this writes.
     NotAllUnderstand(String),
     /// One operation's payload is too large.
@@ -95,6 +97,8 @@ pub enum Refusal {
     Busy,
     /// The store is at its bound.
     StoreFull,
+    /// The idempotency keys of callers have used up their budget.
+    KeysFull,
     /// An operation of a batch was refused, at this index.
     InBatch(usize, Box<Refusal>),
     /// The operation of this field of a map was refused.
@@ -132,11 +136,11 @@ impl Refusal {
             Self::BadContentType => (415, "bad_content_type"),
             Self::WrongOperation(_) => (422, "wrong_operation"),
             Self::BadValue(_) => (422, "bad_value"),
-            Self::KeyReused => (422, "key_reused"),
+            Self::KeyReused | Self::KeyOutdated => (422, "key_reused"),
             Self::NotYet | Self::Leasing(_) => (503, "not_yet"),
             Self::Busy => (503, "busy"),
             Self::NoRights => (503, "no_rights"),
-            Self::StoreFull => (507, "store_full"),
+            Self::StoreFull | Self::KeysFull => (507, "store_full"),
             Self::InBatch(_, inner) | Self::InField(_, inner) => inner.status_and_code(),
         }
     }
@@ -171,7 +175,7 @@ impl Refusal {
             Self::WrongKey => "this replica cannot read the frames of the others: give it their cluster-keys".into(),
             Self::NoSuchKey => "the key does not exist here; write to it to make it".into(),
             Self::NoSuchPath => "there is nothing at this path; the API has /v1/data/TYPE/KEY, /v1/data, /v1/read, \
-                                 /v1/batch, /v1/keys, /v1/views, /v1/triggers, /v1/members, /v1/status and /v1/openapi.json"
+                                 /v1/batch, /v1/keys, /v1/views, /v1/triggers, /v1/members, /v1/status, /v1/usage and /v1/openapi.json"
                 .into(),
             Self::SlashInKey => "a key is one segment of the path: write each / of its name as %2F".into(),
             Self::BadMethod(allowed) => format!("this path takes {allowed}"),
@@ -189,10 +193,15 @@ impl Refusal {
                 "this request needs a feature that all members must know, and {members} runs an earlier \
                  version: upgrade it, or wait until it has said farewell or is forgotten"
             ),
-            Self::KeyReused => "this idempotency-key came with another request within a day: take a new one for each".into(),
+            Self::KeyReused => "this idempotency-key was used for a different request; use a new key for each".into(),
+            Self::KeyOutdated => {
+                "this idempotency-key has a lower sequence number than the last one of its client id".into()
+            }
             Self::PayloadTooLarge => "one operation's values take more than 65536 bytes; split it".into(),
             Self::BatchTooLarge => {
-                "the operations are more than 10000 or do not fit one frame; send fewer at a time".into()
+                "the operations are more than 10000 or do not fit one frame; send fewer at a time, and delete a large \
+                 key with a request of its own"
+                    .into()
             }
             Self::BodyTooLarge => "the body takes more than 2097152 bytes; send less at a time".into(),
             Self::AnswerTooLarge => "the values take more than 4 MiB; ask for fewer keys at a time".into(),
@@ -202,7 +211,12 @@ impl Refusal {
                  not reached until; try again, here or elsewhere, or have it wait with prefer: wait=SECONDS".into()
             }
             Self::Busy => "too many writes wait for the broker, or its log for a snapshot; try again later".into(),
-            Self::StoreFull => "the store is full; delete keys or run replicas with a larger store".into(),
+            Self::StoreFull => {
+                "the store is full; delete keys or raise store-mib. `usage` in /v1/status shows what fills it".into()
+            }
+            Self::KeysFull => "the budget for idempotency keys is used up, but writes without a key still work; raise \
+                               idempotency-mib, or lower idempotency-seconds so that new keys expire sooner"
+                .into(),
             Self::InBatch(index, inner) => format!("operation {index}: {}", inner.message()),
             Self::InField(name, inner) => format!("the field {}: {}", quoted(name), inner.message()),
         }

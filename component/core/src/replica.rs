@@ -30,7 +30,7 @@ mod tokens;
 mod watching;
 
 use crate::api::{self, Answer, DroppedView, TrafficView};
-use crate::config::{Config, ConfigError};
+use crate::config::{Config, ConfigError, KeyLimits};
 use crate::effect::{Effects, Frame as Outgoing, Receipt};
 pub use crate::effect::{Part, Saved};
 use crate::http::{Request, Response};
@@ -49,6 +49,7 @@ use crate::spread::snapshot::Log;
 use crate::store::Store;
 use crate::time::{Timestamp, Turn};
 use crate::triggers::Triggers;
+use crate::types::once::Retention;
 use crate::views::{TICK_ROWS, Views};
 use crate::wire::frame::Body;
 use crate::wire::tally::Tally;
@@ -75,6 +76,7 @@ const WAKE_BEAT_MS: u64 = 250;
 /// A live replica.
 pub struct Replica {
     config: Config,
+    key_retention: Retention,
     name: String,
     incarnation: u64,
     store: Store,
@@ -165,6 +167,7 @@ impl Replica {
         config.check()?;
         let name = config.name.clone().unwrap_or_else(|| name_from((turn.chance)()));
         let mut replica = Self {
+            key_retention: Retention::new(KeyLimits::default(), config.store_bytes),
             name,
             incarnation: turn.now.0,
             store: Store::new(),
@@ -230,6 +233,11 @@ impl Replica {
     fn new_repair(config: &Config) -> Repair {
         let bounds = Self::bounds(config);
         if config.bootstrap_ms == 0 { Repair::founder(bounds) } else { Repair::newcomer(bounds) }
+    }
+
+    /// Sets the window and the budget of the idempotency keys that it records from now on.
+    pub fn limit_keys(&mut self, limits: KeyLimits) {
+        self.key_retention = Retention::new(limits, self.config.store_bytes);
     }
 
     /// The replica's name.

@@ -7,8 +7,9 @@ pub mod call;
 pub(crate) mod definition;
 pub(crate) mod run;
 pub mod url;
+mod waiting;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use crate::store::Store;
@@ -16,8 +17,9 @@ use crate::time::Timestamp;
 use crate::types::catalog;
 use crate::values::catalog::Catalog;
 use crate::views::Views;
-use definition::{Condition, Definition};
+use definition::Definition;
 use run::Run;
+use waiting::Waiting;
 
 /// The most triggers, with those that are done.
 pub const TRIGGERS_MAX: usize = 10_000;
@@ -76,11 +78,7 @@ pub(crate) struct Ask {
 /// The triggers that are not done.
 #[derive(Default)]
 pub(crate) struct Triggers {
-    waiting: BTreeMap<Rc<str>, (u64, Condition)>,
-    /// The same as pairs of what they wait for, which is the name of a key or a view, and their own name.
-    by_subject: BTreeSet<(Rc<str>, Rc<str>)>,
-    /// Those of them whose subject has changed.
-    to_check: BTreeSet<Rc<str>>,
+    waiting: Waiting,
     due: BTreeMap<Rc<str>, Due>,
 }
 
@@ -96,7 +94,7 @@ impl Triggers {
 
     /// Whether the subject of some trigger has changed since its bound was checked.
     pub fn has_unchecked(&self) -> bool {
-        !self.to_check.is_empty()
+        self.waiting.has_unchecked()
     }
 
     pub fn has_work(&self) -> bool {
@@ -105,7 +103,7 @@ impl Triggers {
 
     /// Reads a trigger again whose definition or run has changed. `delay_ms` keeps replicas from asking all at once.
     pub fn reload(&mut self, store: &Store, name: &Rc<str>, now: Timestamp, delay_ms: u64) {
-        self.end_waiting(name);
+        self.waiting.remove(name);
         let former = self.due.remove(name);
         let Some(stored) = Stored::of(store, name).filter(|stored| stored.is_open(stored.id)) else { return };
         if let Some(run) = &stored.run {
@@ -122,37 +120,19 @@ impl Triggers {
             // The value may have fallen back since.
             self.due.insert(Rc::clone(name), due);
         } else if let Ok(Definition { when, .. }) = Definition::parse(stored.definition) {
-            self.by_subject.insert((when.subject().into(), Rc::clone(name)));
-            self.waiting.insert(Rc::clone(name), (stored.id, when));
-            self.to_check.insert(Rc::clone(name));
-        }
-    }
-
-    fn end_waiting(&mut self, name: &Rc<str>) {
-        if let Some((_, when)) = self.waiting.remove(name) {
-            self.by_subject.remove(&(when.subject().into(), Rc::clone(name)));
-            self.to_check.remove(name);
+            self.waiting.insert(name, stored.id, when);
         }
     }
 
     /// Notes that a key or a view of this name has changed.
     pub fn note(&mut self, subject: &Rc<str>) {
-        if self.has_waiting() {
-            let concerned =
-                self.by_subject.range((Rc::clone(subject), "".into())..).take_while(|(other, _)| other == subject);
-            self.to_check.extend(concerned.map(|(_, name)| Rc::clone(name)));
-        }
+        self.waiting.note(subject);
     }
 
     /// Finds those that have reached their bounds.
     pub fn check(&mut self, store: &Store, views: &Views, now: Timestamp, mut delay_ms: impl FnMut() -> u64) {
-        while let Some(name) = self.to_check.pop_first() {
-            let (id, when) = &self.waiting[&name];
-            if when.is_reached(store, views) == Ok(true) {
-                let due = Due { id: *id, attempts: 0, not_before: now, asked: 0, ask_at: now.plus_ms(delay_ms()) };
-                self.end_waiting(&name);
-                self.due.insert(name, due);
-            }
+        for (name, id) in self.waiting.take_reached(store, views) {
+            self.due.insert(name, Due { id, attempts: 0, not_before: now, asked: 0, ask_at: now.plus_ms(delay_ms()) });
         }
     }
 

@@ -11,6 +11,7 @@ mod leaf;
 pub mod map;
 pub mod once;
 pub mod operation;
+pub mod place;
 pub mod register;
 pub mod retries;
 pub mod rights;
@@ -61,6 +62,16 @@ pub fn read(store: &Store, name: &str, data_type: DataType, json: &mut String) -
         DataType::Map | DataType::Pair => map::read(store, name, data_type, json),
         plain => store.find_value(&Cell::of_key(name, plain)).is_some_and(|cell| leaf::read(store, cell, plain, json)),
     }
+}
+
+/// The types under which a name has entries, in order. It takes no time for the fields of a map.
+pub fn types_of<'s>(store: &'s Store, name: &'s str) -> impl Iterator<Item = DataType> + 's {
+    let first_from = move |least: DataType| {
+        let (cell, _) = store.cells_from(&Cell { leaf: DataType::ALL[0], ..Cell::of_key(name, least) }).next()?;
+        (&*cell.name == name).then_some(cell.key_type)
+    };
+    let next = move |last: &DataType| first_from(DataType::ALL.into_iter().find(|other| other > last)?);
+    std::iter::successors(first_from(DataType::ALL[0]), next)
 }
 
 /// The value of a key of a plain type, if it is a number.

@@ -5,6 +5,7 @@
 mod aggregate;
 mod bag;
 mod pipeline;
+mod projection;
 pub mod query;
 mod row;
 mod source;
@@ -77,11 +78,12 @@ impl Views {
     }
 
     pub fn status(&self) -> ViewsStatus {
-        ViewsStatus {
-            count: self.all.len(),
-            bytes: self.all.values().map(State::bytes).sum(),
-            filling: self.behind.len(),
-        }
+        ViewsStatus { count: self.all.len(), bytes: self.total_bytes(), filling: self.behind.len() }
+    }
+
+    /// The memory of all views, estimated from counts.
+    pub fn total_bytes(&self) -> usize {
+        self.all.values().map(State::bytes).sum()
     }
 
     /// The memory of a view, estimated from counts.
@@ -129,7 +131,7 @@ impl Views {
         let Ok(has_changed) = view.advance(store, rows, self.limit_bytes) else { return self.give_up(name, now) };
         self.changed.extend(has_changed.then(|| Rc::clone(name)));
         self.behind.extend(view.is_behind().then(|| Rc::clone(name)));
-        if view.bytes > before && self.status().bytes > self.limit_bytes {
+        if view.bytes > before && self.total_bytes() > self.limit_bytes {
             let largest = self.all.iter().max_by_key(|(_, state)| state.bytes()).map(|(name, _)| Rc::clone(name));
             self.give_up(&largest.expect("there is this one"), now);
         }

@@ -401,6 +401,7 @@ mod tests {
             now: 6,
             keys: 7,
             store_bytes: 8,
+            usage: crate::api::UsageView { limit: 64, ..Default::default() },
             unsettled: 9,
             redone: 10,
             redo_refused: 11,
@@ -454,6 +455,10 @@ mod tests {
                 "name": "n", "cluster": "c", "root": "00ff", "entries": 1, "writers": 2, "members": 3, "complete": true,
                 "incarnation": 4, "host": "h", "region": "r", "zone": "z", "component": "hash", "version": "0.1.0",
                 "awake_until": 5, "now": 6, "keys": 7, "store_bytes": 8, "unsettled": 9, "redone": 10, "redo_refused": 11,
+                "usage": {
+                    "data": 0, "sequenced_keys": 0, "caller_keys": 0, "writers": 0, "views": 0, "limit": 64,
+                    "caller_keys_limit": 0,
+                },
                 "repair": {"sessions": 12, "pending_ranges": 13, "expected_entries": 31, "received_bytes": 14, "asked": 15, "answered": 16},
                 "dropped": {"broken": 17, "other_cluster": 18, "other_version": 19, "other_key": 41, "forged": 42, "own": 20},
                 "folding": {"folded": 43, "until": 44, "waits_for": "member", "member": "m", "entries": 48, "offline": 47, "rescued": 45, "inherited": 46},

@@ -136,6 +136,7 @@ fn check_rights(claims: &Claims, request: &Request) -> Result<(), Refusal> {
         Ok(Kind::ReadEach(keys)) => keys.iter().try_for_each(|(name, data_type)| on_key(reading, name, *data_type, "")),
         Ok(Kind::Values(page)) => on_prefix(&page.keys.prefix, page.data_type),
         Ok(Kind::Keys(page)) => on_prefix(&page.prefix, None),
+        Ok(Kind::Usage(query)) => on_prefix(&query.prefix, None),
         Ok(Kind::Write { operations, answer }) => operations.iter().try_for_each(|(name, data_type, operation)| {
             on_key(if *operation == Operation::Delete { Right::Delete } else { Right::Write }, name, *data_type, "")?;
             if sets_ivar(*data_type, operation) {

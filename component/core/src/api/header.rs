@@ -64,7 +64,8 @@ pub fn once(request: &Request) -> Result<Option<Once>, Refusal> {
     }
     let head = [&request.method, &request.path, &request.query].map(|part| part.as_bytes());
     let digest = hash(head.into_iter().chain([&request.body[..]]));
-    Ok(Some(Once { key: key.to_owned(), digest }))
+    let is_retry = all(&request.headers, "dayfly-retry").next().is_some();
+    Ok(Some(Once { key: key.to_owned(), digest, is_retry }))
 }
 
 /// Names the claim for rights of a request that its host is to ask again.

@@ -1,7 +1,7 @@
 //! The table of routes. Requests are dispatched by it, and the OpenAPI document is made from it.
 
 use super::header::{self, Return};
-use super::{KeysPage, Kind, Look, MembersPage, NamesPage, ValuesPage, WriteAnswer, body, key, query};
+use super::{KeysPage, Kind, Look, MembersPage, NamesPage, UsageQuery, ValuesPage, WriteAnswer, body, key, query};
 use crate::http::Request;
 use crate::refusal::Refusal;
 use crate::triggers::definition::Definition;
@@ -35,7 +35,8 @@ pub struct Route {
 }
 
 const OF_READS: &[&str] = &["dayfly-after", "if-none-match", "prefer"];
-const OF_WRITES: &[&str] = &["dayfly-after", "dayfly-context", "dayfly-observed", "idempotency-key", "prefer"];
+const OF_WRITES: &[&str] =
+    &["dayfly-after", "dayfly-context", "dayfly-observed", "idempotency-key", "dayfly-retry", "prefer"];
 
 /// What most routes have in common with this one, they take from it.
 const STATUS: Route = Route {
@@ -53,9 +54,10 @@ const STATUS: Route = Route {
 const READ: Route = Route { headers: OF_READS, can_be_watched: true, ..STATUS };
 const WRITE: Route = Route { method: "POST", headers: OF_WRITES, answer: None, ..STATUS };
 
-const DEFINE: Route = Route { method: "PUT", headers: &["dayfly-after", "dayfly-context", "idempotency-key"], ..WRITE };
+const DEFINE: Route =
+    Route { method: "PUT", headers: &["dayfly-after", "dayfly-context", "idempotency-key", "dayfly-retry"], ..WRITE };
 
-pub static ROUTES: [Route; 19] = [
+pub static ROUTES: [Route; 20] = [
     Route {
         path: KEY_PATH,
         id: "read_{type}",
@@ -190,6 +192,15 @@ pub static ROUTES: [Route; 19] = [
         ..READ
     },
     STATUS,
+    Route {
+        path: "/v1/usage",
+        id: "usage",
+        summary: "List the keys and prefixes that take the most memory",
+        query: &UsageQuery::QUERY,
+        answer: Some("Usage"),
+        parse: |request, _| UsageQuery::parse(&request.query).map(Kind::Usage),
+        ..STATUS
+    },
     Route {
         path: "/v1/snapshot",
         id: "snapshot",

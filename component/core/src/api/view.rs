@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 
+use crate::store::Usage;
 use crate::views::ViewsStatus;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -45,6 +46,7 @@ pub struct StatusView<'a> {
     pub keys: u64,
     /// The memory that the state takes, in bytes, estimated from counts.
     pub store_bytes: u64,
+    pub usage: UsageView,
     pub unsettled: u64,
     pub redone: u64,
     pub redo_refused: u64,
@@ -60,6 +62,16 @@ pub struct StatusView<'a> {
     pub leases: LeasesView,
     pub sent: TrafficView,
     pub received: TrafficView,
+}
+
+/// What fills the replica's memory, and the limits, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct UsageView {
+    #[serde(flatten)]
+    pub store: Usage,
+    pub views: usize,
+    pub limit: u64,
+    pub caller_keys_limit: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]

@@ -137,7 +137,7 @@ impl Replica {
         if self.needs_inbox_check() {
             self.check_inbox(turn);
         }
-        if self.store.has_ttls() || self.collector.is_waiting() {
+        if self.store.has_ttls() || self.store.sequenced_key_bytes() > 0 || self.collector.is_waiting() {
             self.collect_expired(turn);
         }
         if self.needs_barrier() {

@@ -83,7 +83,7 @@ impl Replica {
     }
 
     fn is_short_of_memory(&self) -> bool {
-        self.store.bytes() as u64 > self.config.store_bytes / 2
+        self.store.limited_bytes() as u64 > self.config.store_bytes / 2
     }
 
     /// How long after its deadline an item is collected.

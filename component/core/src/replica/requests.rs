@@ -6,8 +6,9 @@ use super::Replica;
 use super::spreading::Way;
 use crate::api::{
     Answer, Call, ClockView, CombiningView, Kind, LeasesView, LogView, Look, MemberView, Part, RepairView, StatusView,
-    Token, TriggersView, WriteAnswer, observed, openapi,
+    Token, TriggersView, UsageView, WriteAnswer, observed, openapi,
 };
+use crate::config::FRAME_SLACK_BYTES;
 use crate::effect::{FrameId, Route};
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
@@ -54,7 +55,8 @@ impl Replica {
         if self.is_locked_out(turn.now) && call.kind != Kind::Status {
             return Err(Refusal::WrongKey);
         }
-        if (call.after.is_some() || call.observed.is_some()) && !self.has_all_of(call.awaited(), turn.now) {
+        if call.has_token() && !self.has_all_of(call.awaited(), turn.now) {
+            self.watches.note_unmet(&call);
             return Err(Refusal::NotYet);
         }
         let answer = match call.kind {
@@ -82,6 +84,7 @@ impl Replica {
             }
             Kind::Values(page) => Answer::values(&self.store, &page).tagged(),
             Kind::Keys(page) => Answer::keys(&self.store, &page).tagged(),
+            Kind::Usage(query) => Answer::usage(&self.store, &query).tagged(),
             Kind::Members(page) => {
                 let views = self.members.current(turn.now).map(|(name, member)| MemberView {
                     name,
@@ -194,7 +197,14 @@ impl Replica {
         let is_batch = matches!(kind, WriteAnswer::Batch { .. });
         let (mut after, changed) = match earlier {
             Some((_, false)) => return Err(Refusal::KeyReused),
+            None if once.as_ref().is_some_and(|once| once.is_outdated(&self.store)) => {
+                return Err(Refusal::KeyOutdated);
+            }
             Some((first, true)) => {
+                if let Some(once) = once.filter(|once| once.needs_extension(&self.store, self.key_retention)) {
+                    let (stamp, retention) = (self.clock.tick(turn.now), self.key_retention);
+                    self.correct(|write| once.extend(write, stamp, retention), turn);
+                }
                 context.check_room(first.writer)?;
                 context.insert(first.writer, first.seq);
                 context.check_room(writer)?;
@@ -273,13 +283,18 @@ impl Replica {
         turn: &mut Turn<'_>,
     ) -> Result<Applied, Refusal> {
         let (bound, is_partial) = (self.frame_max_bytes(), self.repair.is_partial());
+        let retention = self.key_retention;
+        // A batch is visible as a whole, so it must fit one frame. A single removal may take several.
+        let may_cut = !is_batch && matches!(operations[..], [(.., Operation::Delete | Operation::RemoveFields(_))]);
+        let is_too_large = |write: &Write<'_>| write.wire_bytes() > bound || (write.is_cut() && !may_cut);
         let run = |write: &mut Write<'_>, stamp| {
+            write.cut_at(if may_cut { bound - FRAME_SLACK_BYTES as usize } else { bound });
             let mut changed = Vec::with_capacity(operations.len());
             for (index, (name, data_type, operation)) in operations.iter().enumerate() {
                 let changes = write.changes();
                 types::apply(write, name, *data_type, operation, stamp)
                     .map_err(|refusal| if is_batch { Refusal::InBatch(index, Box::new(refusal)) } else { refusal })?;
-                if write.wire_bytes() > bound {
+                if is_too_large(write) {
                     return Err(Refusal::BatchTooLarge);
                 }
                 changed.push(write.changes() > changes);
@@ -288,12 +303,16 @@ impl Replica {
                 // That value may be newer than a first attempt whose record has not arrived yet.
                 return Err(Refusal::NotYet);
             }
-            once.as_ref().map_or(Ok(()), |once| once.remember(write, stamp))?;
-            if write.wire_bytes() > bound { Err(Refusal::BatchTooLarge) } else { Ok(changed) }
+            once.as_ref().map_or(Ok(()), |once| once.remember(write, stamp, retention))?;
+            if is_too_large(write) { Err(Refusal::BatchTooLarge) } else { Ok(changed) }
         };
         if observed.is_some() {
             // What is deleted now has half a retention to reach the replica that sums.
             self.store.expect_sums(self.round(turn.now).until(self.pace().wait_ms / 2));
+        }
+        if may_cut && operations.iter().any(|(name, data_type, _)| self.store.is_large(name, *data_type)) {
+            // Otherwise the transaction would be undone and run again, to send the burst first.
+            self.flush_all(turn);
         }
         let writer = self.own_writer(turn);
         let (made, changed) = self.transact(writer, observed.as_deref(), run, turn)?;
@@ -317,7 +336,7 @@ impl Replica {
         let (made, outcome) = loop {
             let mut write = Write::begin(&mut self.store, writer, limit).observing(observed);
             let outcome = run(&mut write, stamp)?;
-            let wire_bytes = write.wire_bytes();
+            let wire_bytes = if write.is_cut() { fill } else { write.wire_bytes() };
             let told_bytes = self.outbox.burst_bytes() + wire_bytes;
             let is_full = self.overlay.as_ref().is_some_and(|overlay| overlay.is_full_for(told_bytes, fill));
             if !is_full && !self.outbox.is_full_for(wire_bytes, fill) {
@@ -328,11 +347,12 @@ impl Replica {
                     self.former_totals.note(writer, write.counts());
                 }
                 let (first, counts) = (Dot { writer, seq: Seq(write.first()) }, write.take_counts());
-                let dots = write.commit();
-                break (
-                    Written { dots, first, counts, operations: Vec::new(), observed: None, once: None, wire_bytes },
-                    outcome,
-                );
+                let (earlier, last) = write.commit_pieces();
+                for piece in earlier {
+                    self.outbox.add(Written::of_piece(piece, first));
+                    self.flush_all(turn);
+                }
+                break (Written { counts, ..Written::of_piece(last, first) }, outcome);
             }
             // The burst is sent without this write: a frame that confirms earlier writes must still have the entries
             // that this one replaces, since the next frame may get lost.
@@ -389,6 +409,12 @@ impl Replica {
             awake_until: self.awake_until.0,
             now: turn.now.0,
             store_bytes: self.store.bytes() as u64,
+            usage: UsageView {
+                store: self.store.usage(),
+                views: self.views.total_bytes(),
+                limit: self.config.store_bytes,
+                caller_keys_limit: self.key_retention.budget_bytes,
+            },
             unsettled: self.outbox.unsettled_writes() as u64,
             redone: counts.redone,
             redo_refused: counts.redo_refused,

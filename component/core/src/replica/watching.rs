@@ -8,6 +8,7 @@ use super::Replica;
 use crate::api::{self, Call, Kind};
 use crate::http::Request;
 use crate::ids::digest::Digest;
+use crate::ids::dot::{Seq, WriterId};
 use crate::store::Names;
 use crate::time::{Timestamp, Turn};
 
@@ -29,21 +30,21 @@ enum Scope {
     Nothing,
 }
 
+/// The writes that a read waits for, from its `dayfly-after`.
+type Awaited = Vec<(WriterId, Seq)>;
+
 impl Scope {
-    fn of(request: &Request) -> Self {
-        match api::parse(request) {
-            Ok(Call { after: Some(_), .. }) => Self::All,
-            Ok(Call { kind, .. }) => match kind {
-                Kind::Read { name, .. } => Self::Keys(vec![name]),
-                Kind::ReadEach(keys) => Self::Keys(keys.into_iter().map(|(name, _)| name).collect()),
-                Kind::Keys(page) => Self::Prefix(page.prefix),
-                Kind::Values(page) => Self::Prefix(page.keys.prefix),
-                Kind::Members(_) => Self::Members,
-                Kind::View { name, .. } => Self::View(name),
-                Kind::Status | Kind::Snapshot | Kind::Trigger(_) | Kind::Definitions(..) => Self::All,
-                Kind::Write { .. } | Kind::OpenApi => Self::Nothing,
-            },
-            Err(_) => Self::Nothing,
+    fn of(kind: Kind) -> Self {
+        match kind {
+            Kind::Read { name, .. } => Self::Keys(vec![name]),
+            Kind::ReadEach(keys) => Self::Keys(keys.into_iter().map(|(name, _)| name).collect()),
+            Kind::Keys(page) => Self::Prefix(page.prefix),
+            Kind::Values(page) => Self::Prefix(page.keys.prefix),
+            Kind::Usage(query) => Self::Prefix(query.prefix),
+            Kind::Members(_) => Self::Members,
+            Kind::View { name, .. } => Self::View(name),
+            Kind::Status | Kind::Snapshot | Kind::Trigger(_) | Kind::Definitions(..) => Self::All,
+            Kind::Write { .. } | Kind::OpenApi => Self::Nothing,
         }
     }
 }
@@ -56,6 +57,11 @@ pub(super) struct Watches {
     by_name: BTreeMap<String, BTreeSet<u64>>,
     /// Those of other scopes.
     others: BTreeSet<u64>,
+    /// The watches with a session token, by watch and by token.
+    tokens: BTreeMap<u64, Awaited>,
+    by_token: BTreeMap<Awaited, BTreeSet<u64>>,
+    /// The tokens for which a read was last rejected. Their watches change once they are met.
+    unmet: BTreeSet<Awaited>,
     /// The views whose answers may have changed since the last look.
     views: BTreeSet<Rc<str>>,
     /// The state as of the last look, and whether a repair was under way.
@@ -74,8 +80,20 @@ impl Watches {
         }
     }
 
-    fn add(&mut self, scope: Scope) -> u64 {
+    /// Notes that a request was rejected because this replica lacks the writes of its token.
+    pub fn note_unmet(&mut self, call: &Call) {
+        if !self.by_token.is_empty() {
+            let token: Awaited = call.awaited().collect();
+            self.unmet.extend(self.by_token.contains_key(&token).then_some(token));
+        }
+    }
+
+    fn add(&mut self, scope: Scope, token: Option<Awaited>) -> u64 {
         self.next += 1;
+        if let Some(token) = token {
+            self.by_token.entry(token.clone()).or_default().insert(self.next);
+            self.tokens.insert(self.next, token);
+        }
         match &scope {
             Scope::Keys(names) => {
                 for name in names {
@@ -90,6 +108,12 @@ impl Watches {
 
     fn remove(&mut self, watch: u64) {
         self.others.remove(&watch);
+        if let Some(token) = self.tokens.remove(&watch)
+            && self.by_token.get_mut(&token).is_some_and(|watches| watches.remove(&watch) && watches.is_empty())
+        {
+            self.by_token.remove(&token);
+            self.unmet.remove(&token);
+        }
         let Some(Scope::Keys(names)) = self.scopes.remove(&watch) else { return };
         for name in names {
             if let Some(watches) = self.by_name.get_mut(&name) {
@@ -123,7 +147,14 @@ impl Replica {
         if self.watches.is_empty() {
             self.store.note_changes(true);
         }
-        self.watches.add(Scope::of(request))
+        let Ok(call) = api::parse(request) else { return self.watches.add(Scope::Nothing, None) };
+        let token: Option<Awaited> = call.has_token().then(|| call.awaited().collect());
+        if let Some(token) = &token
+            && !self.has_all_of(token.iter().copied(), self.last_call)
+        {
+            self.watches.unmet.insert(token.clone());
+        }
+        self.watches.add(Scope::of(call.kind), token)
     }
 
     /// Ends a watch.
@@ -137,6 +168,13 @@ impl Replica {
     /// The watches whose reads may have another answer than when this was last called, or than when they began.
     pub fn changed(&mut self, turn: &Turn<'_>) -> Vec<u64> {
         let mut found = self.watches.of_names(&self.store.take_changed());
+        for token in std::mem::take(&mut self.watches.unmet) {
+            if self.has_all_of(token.iter().copied(), turn.now) {
+                found.extend(&self.watches.by_token[&token]);
+            } else {
+                self.watches.unmet.insert(token);
+            }
+        }
         let state = (self.store.root(), self.repair.is_partial());
         let is_another = self.watches.seen.replace(state) != Some(state);
         let is_time = turn.now.since_ms(self.watches.members_at) >= MEMBERS_EVERY_MS;
@@ -147,7 +185,7 @@ impl Replica {
         found.extend(self.watches.others.iter().filter(|watch| match &self.watches.scopes[watch] {
             Scope::View(name) => views.contains(&**name),
             Scope::Members => is_time,
-            // A view that has caught up may be all that a read with `dayfly-after` has waited for.
+            // The state of a trigger can depend on a view.
             Scope::All => is_another || !views.is_empty(),
             Scope::Keys(_) | Scope::Prefix(_) | Scope::Nothing => false,
         }));

@@ -7,7 +7,7 @@ use crate::effect::{Frame, FrameId, Receipt, Route, Verdict};
 use crate::ids::dot::Dot;
 use crate::ids::intervals::DotSet;
 use crate::ids::observed::Observed;
-use crate::store::Count;
+use crate::store::{Count, WritePiece};
 use crate::time::Timestamp;
 use crate::types::once::Once;
 use crate::types::operation::Operation;
@@ -39,6 +39,13 @@ pub struct Written {
     pub once: Option<Once>,
     /// Upper bound of its chunk in bytes.
     pub wire_bytes: usize,
+}
+
+impl Written {
+    /// A piece of the transaction that began with this dot, without operations to apply again.
+    pub fn of_piece(WritePiece { dots, wire_bytes }: WritePiece, first: Dot) -> Self {
+        Self { dots, first, counts: Vec::new(), operations: Vec::new(), observed: None, once: None, wire_bytes }
+    }
 }
 
 /// Writes that are to share the next frame.

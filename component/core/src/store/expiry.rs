@@ -11,12 +11,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::lifetime::{Lifetime, precedes};
+use super::records::holds_records;
 use super::state::{CellRef, EntryRef, Store};
 use crate::ids::intervals::DotSet;
 use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::{Expiry, is_plain, of_target, target, target_of};
-use crate::values::payload::{dependency, request};
 
 /// Identifies an item: its base cell and, in a set, its element.
 pub type ItemKey = (Cell, Vec<u8>);
@@ -38,8 +38,6 @@ pub enum TtlFormat {
 pub(super) struct Deadlines {
     /// The time by which reads hide entries.
     now: Timestamp,
-    /// Idempotency records and token dependencies. Nothing extends them.
-    records: BTreeSet<(Timestamp, u32)>,
     /// Statements and covers. Every expired lifetime has one here that is at or before `now`.
     pending: BTreeSet<(Timestamp, u32)>,
     /// Slots taken out of `pending` because their item outlived them. They return when a
@@ -54,11 +52,6 @@ pub(super) struct Deadlines {
     earliest_added: Option<Timestamp>,
     /// Items with statements whose entries have changed.
     changed: BTreeSet<ItemKey>,
-}
-
-/// Whether the entries of this expiry cell are records of the database, and not TTLs of a value.
-pub(super) fn holds_records(cell: &Cell) -> bool {
-    request::is_cell(cell) || dependency::is_cell(cell)
 }
 
 impl Store {
@@ -92,7 +85,7 @@ impl Store {
     }
 
     pub(super) fn has_passed_deadlines(&self) -> bool {
-        self.oldest_deadline().is_some_and(|at| at <= self.now())
+        self.deadlines.pending.first().is_some_and(|(at, _)| *at <= self.now())
     }
 
     pub(super) fn cells_with_passed_deadlines(&self) -> impl Iterator<Item = &Cell> {
@@ -101,7 +94,7 @@ impl Store {
 
     /// The earliest deadline that [`Self::collect_expired`] has not handled.
     pub fn oldest_deadline(&self) -> Option<Timestamp> {
-        self.deadlines.pending.first().map(|(at, _)| *at)
+        self.deadlines.pending.first().map(|(at, _)| *at).into_iter().chain(self.oldest_sequenced_deadline()).min()
     }
 
     /// The earliest deadline among the statements and covers that were added since the last call.
@@ -114,20 +107,8 @@ impl Store {
         self.deadlines.pending.range((self.now().plus_ms(1), 0)..).next().map(|(at, _)| *at)
     }
 
-    /// When the next record expires.
-    pub fn next_record_deadline(&self) -> Option<Timestamp> {
-        self.deadlines.records.first().map(|(at, _)| *at)
-    }
-
-    /// Removes the expired records. Returns whether there were any.
-    pub fn remove_expired_records(&mut self) -> bool {
-        let expired = self.deadlines.records.range(..=(self.now(), u32::MAX));
-        let gone: DotSet = expired.map(|(_, slot)| self.dot(EntryRef(*slot))).collect();
-        self.remove(gone).changed()
-    }
-
-    /// Removes the lifetimes whose deadline is at or before `horizon`. Returns whether the state
-    /// has changed.
+    /// Removes the lifetimes and sequenced keys whose deadline is at or before `horizon`. Returns
+    /// whether the state has changed.
     pub fn collect_expired(&mut self, horizon: Timestamp) -> bool {
         let due = self.deadlines.pending.range(..=(horizon, u32::MAX));
         let items: BTreeSet<ItemKey> = due.map(|(_, slot)| self.item_key(EntryRef(*slot))).collect();
@@ -148,7 +129,7 @@ impl Store {
             }
         }
         kept.retain(|entry| !gone.contains(self.dot(*entry)));
-        let has_changed = self.remove(gone).changed();
+        let has_changed = self.remove(gone).changed() | self.collect_sequenced_keys(horizon);
         let Deadlines { now, pending, outlived, emptied, .. } = &mut self.deadlines;
         while let Some((_, slot)) = pending.first().copied().filter(|(at, _)| *at <= horizon) {
             pending.pop_first();
@@ -200,8 +181,7 @@ impl Store {
         let (cell, payload) = (self.cell_of(EntryRef(slot)), self.payload(EntryRef(slot)));
         let (at, is_plain) = (Expiry::of_payload(payload).at, is_plain(payload));
         if holds_records(cell) {
-            self.deadlines.records.insert((at, slot));
-            return;
+            return self.index_record(slot);
         }
         self.deadlines.with_generations += usize::from(!is_plain);
         self.deadlines.pending.insert((at, slot));
@@ -214,8 +194,7 @@ impl Store {
         let (cell, payload) = (self.cell_of(EntryRef(slot)), self.payload(EntryRef(slot)));
         let (at, is_plain) = (Expiry::of_payload(payload).at, is_plain(payload));
         if holds_records(cell) {
-            self.deadlines.records.remove(&(at, slot));
-            return;
+            return self.forget_record(slot);
         }
         self.review_item(slot);
         self.deadlines.with_generations -= usize::from(!is_plain);
@@ -240,16 +219,15 @@ impl Store {
 
     /// Checks the indexes by brute force.
     pub(super) fn assert_deadlines(&self) {
-        let cells =
-            self.cells_from(&Cell::of_key("", DataType::ALL[0])).filter(|(cell, _)| cell.leaf == DataType::Expiry);
+        let cells = self.cells_from(&Cell::of_key("", DataType::ALL[0]));
+        let cells = cells.filter(|(cell, _)| cell.leaf == DataType::Expiry && !holds_records(cell));
         let deadline = |slot: u32| Expiry::of_payload(self.payload(EntryRef(slot))).at;
         let indexed = |slot: u32| (self.deadlines.emptied.get(&slot).copied().unwrap_or(deadline(slot)), slot);
         let mut all: Vec<_> = cells.flat_map(|(_, found)| self.entries(found)).map(|entry| indexed(entry.0)).collect();
-        let Deadlines { records, pending, outlived, .. } = &self.deadlines;
-        let mut known: Vec<_> =
-            records.iter().chain(pending).copied().chain(outlived.iter().map(|slot| indexed(*slot))).collect();
+        let Deadlines { pending, outlived, .. } = &self.deadlines;
+        let mut known: Vec<_> = pending.iter().copied().chain(outlived.iter().map(|slot| indexed(*slot))).collect();
         all.sort_unstable();
         known.sort_unstable();
-        assert_eq!(known, all, "each entry of an expiry cell is in exactly one index");
+        assert_eq!(known, all, "each statement and cover is in exactly one index");
     }
 }

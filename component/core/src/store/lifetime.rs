@@ -261,7 +261,14 @@ impl Item<'_> {
     /// Whether a statement can be removed without leaving a piece outside all lifetimes: it has no
     /// pieces, or they stay in the lifetime of another statement, which `is_substitute` accepts.
     /// `sets_ttl`: the statement does not just repeat the TTL of another write.
-    pub fn is_dispensable(&self, statement: EntryRef, sets_ttl: bool, is_substitute: impl Fn(Expiry) -> bool) -> bool {
+    /// `was_seen`: a copy of it has been removed or replaced.
+    pub fn is_dispensable(
+        &self,
+        statement: EntryRef,
+        sets_ttl: bool,
+        was_seen: bool,
+        is_substitute: impl Fn(Expiry) -> bool,
+    ) -> bool {
         let Some((lifetime, own)) = self.statements().find(|(_, it)| it.entry == statement) else { return false };
         let pieces = self.pieces_of(lifetime);
         if pieces.is_empty() && lifetime.may_be_half_collected(self.store.now()) {
@@ -269,7 +276,7 @@ impl Item<'_> {
             return false;
         }
         // An expired statement waits for collection, since its pieces may still be on their way.
-        let is_idle = pieces.is_empty() && !lifetime.has_expired(self.store.now());
+        let is_idle = was_seen && pieces.is_empty() && !lifetime.has_expired(self.store.now());
         let follows_own = |piece: &Piece| precedes(self.name_of(*piece), own.dot);
         let mut others = lifetime.statements.iter().filter(|other| other.entry != statement);
         let is_replaceable = others.any(|other| other.span.born <= own.span.born && is_substitute(other.expiry));

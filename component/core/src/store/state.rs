@@ -10,6 +10,7 @@ use super::attempts::RetryIndex;
 use super::baselines::{DeletedTotals, RemovedTotals};
 use super::expiry::{Deadlines, TtlFormat};
 use super::live::{HELD, Live};
+use super::records::Records;
 use super::repeats::Repeats;
 use super::retired::{Late, Retired};
 use super::sums::Sums;
@@ -42,6 +43,7 @@ pub struct Store {
     /// The number of checkpoints taken, plus 1.
     pub(super) save_version: u32,
     pub(super) deadlines: Deadlines,
+    pub(super) records: Records,
     /// How many cells have a generation. Without any, reads do not look for them.
     pub(super) generation_count: usize,
     /// Set by the replica, which knows the members.
@@ -123,8 +125,8 @@ impl Joined {
 /// orders, for [`Store::bytes`].
 const WRITER_BYTES: usize = 34;
 const FULL_WRITER_BYTES: usize = 160;
-const CELL_BYTES: usize = 192;
-const ENTRY_BYTES: usize = 60;
+pub(super) const CELL_BYTES: usize = 192;
+pub(super) const ENTRY_BYTES: usize = 60;
 
 impl Store {
     /// An empty store.
@@ -164,11 +166,12 @@ impl Store {
 
     /// The memory that the state takes, in bytes, estimated from counts.
     pub fn bytes(&self) -> usize {
-        self.table.len() * ENTRY_BYTES
-            + self.cell_index.len() * CELL_BYTES
-            + self.writers.len() * WRITER_BYTES
-            + self.writers.full_count() * FULL_WRITER_BYTES
-            + self.text_bytes
+        self.table.len() * ENTRY_BYTES + self.cell_index.len() * CELL_BYTES + self.writer_bytes() + self.text_bytes
+    }
+
+    /// The part of [`Self::bytes`] that the causal context takes.
+    pub(super) fn writer_bytes(&self) -> usize {
+        self.writers.len() * WRITER_BYTES + self.writers.full_count() * FULL_WRITER_BYTES
     }
 
     /// The memory that the state takes on the heap, in bytes, as far as it is counted exactly: the table, the orders and
@@ -631,6 +634,7 @@ impl Store {
         }
         assert_eq!(in_cells, self.entry_count(), "every entry is in its cell's order");
         self.assert_deadlines();
+        self.assert_records();
         let keys: BTreeSet<_> =
             self.cell_index.keys().filter(|cell| cell.has_value()).map(|cell| (&cell.name, cell.key_type)).collect();
         assert_eq!(keys.len(), self.key_count, "the keys are counted");

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use super::expiry::holds_records;
+use super::records::holds_records;
 use super::state::Store;
 use crate::values::cell::{Cell, DataType};
 

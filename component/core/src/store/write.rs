@@ -1,6 +1,7 @@
 //! Transactions: all writes of a request, or none.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
@@ -12,6 +13,9 @@ use crate::values::payload::baseline::Baseline;
 use crate::values::payload::request::Skipped;
 use crate::values::payload::{Payload, total};
 use crate::wire::chunk::{CHUNK_BYTES, INTERVAL_BYTES, PART_BYTES, entry_wire_bytes};
+
+/// A cell with more entries is removed in the order of their dots.
+const SORTED_ABOVE: usize = 1_000;
 
 /// A transaction. Its changes are visible through [`Write::store`] at once. Without [`Write::commit`] they are undone.
 pub struct Write<'s> {
@@ -38,6 +42,19 @@ pub struct Write<'s> {
     skipped: Vec<Skipped>,
     /// When the latest of the TTLs that it has replaced was set.
     replaced_ttl: Option<Stamp>,
+    /// Removals begin a new piece once the chunk is larger than this.
+    piece_bytes: usize,
+    /// The pieces before the one in `context`.
+    pieces: Vec<WritePiece>,
+}
+
+/// The part of a transaction that travels in one frame.
+#[derive(Clone, Debug, Default)]
+pub struct WritePiece {
+    /// The dots that its chunk covers.
+    pub dots: DotSet,
+    /// Upper bound of the encoded chunk.
+    pub wire_bytes: usize,
 }
 
 /// A counter whose writer has a new total.
@@ -51,7 +68,7 @@ pub struct Count {
 
 enum Done {
     Put(Dot),
-    Dropped { dot: Dot, cell: Cell, payload: Payload },
+    Dropped { dot: Dot, cell: Rc<Cell>, payload: Payload },
 }
 
 /// The store has reached its bound; nothing was written.
@@ -79,6 +96,32 @@ impl<'s> Write<'s> {
             counts: Vec::new(),
             skipped: Vec::new(),
             replaced_ttl: None,
+            piece_bytes: usize::MAX,
+            pieces: Vec::new(),
+        }
+    }
+
+    /// Has a large removal cut into pieces of about this size. Commit with [`Self::commit_pieces`].
+    pub fn cut_at(&mut self, piece_bytes: usize) {
+        self.piece_bytes = piece_bytes;
+    }
+
+    /// Whether it has more than one piece.
+    pub fn is_cut(&self) -> bool {
+        !self.pieces.is_empty()
+    }
+
+    /// Begins a new piece before this entry is dropped, if the present one is full. A counter's
+    /// total stays with its restart marker and its metadata.
+    fn cut_before(&mut self, dot: Dot, cell: &Rc<Cell>) {
+        let is_same_total = |done: &Done| matches!(done, Done::Dropped { dot: last, cell: other, .. } if last.writer == dot.writer && other == cell);
+        if self.wire_bytes > self.piece_bytes
+            && (cell.has_value() || cell.leaf == DataType::Expiry)
+            && !(cell.leaf.is_counter() && self.done.last().is_some_and(is_same_total))
+        {
+            let wire_bytes = std::mem::replace(&mut self.wire_bytes, CHUNK_BYTES);
+            self.pieces.push(WritePiece { dots: std::mem::take(&mut self.context), wire_bytes });
+            self.cells.clear();
         }
     }
 
@@ -117,7 +160,7 @@ impl<'s> Write<'s> {
         self.first
     }
 
-    /// An upper bound for the encoded chunk of the transaction.
+    /// An upper bound for the encoded chunk of the transaction, or of its last piece.
     pub fn wire_bytes(&self) -> usize {
         self.wire_bytes
     }
@@ -160,7 +203,8 @@ impl<'s> Write<'s> {
         }
         let gone = self.store.unlink_keeping_cell(former.0);
         self.speak_of(dot);
-        self.done.push(Done::Dropped { dot, cell: cell.clone(), payload: gone.payload });
+        let shared = Rc::clone(&self.store.cells[gone.cell as usize].cell);
+        self.done.push(Done::Dropped { dot, cell: shared, payload: gone.payload });
         let (own, dot) = self.next_dot();
         self.store.link(own, gone.cell, dot.seq.0, Payload::from(payload));
         self.note_put(gone.cell, cell, payload, dot);
@@ -168,7 +212,7 @@ impl<'s> Write<'s> {
     }
 
     fn check_room(&self, payload: &[u8]) -> Result<(), StoreFull> {
-        let is_full = self.store.bytes() + payload.len() > self.limit_bytes;
+        let is_full = self.store.limited_bytes() + payload.len() > self.limit_bytes;
         if is_full { Err(StoreFull) } else { Ok(()) }
     }
 
@@ -182,13 +226,14 @@ impl<'s> Write<'s> {
     pub fn drop_entry(&mut self, entry: EntryRef) {
         let dot = self.store.dot(entry);
         let index = self.store.entry(entry.0).cell;
-        let cell = (*self.store.cells[index as usize].cell).clone();
+        let cell = Rc::clone(&self.store.cells[index as usize].cell);
+        self.cut_before(dot, &cell);
         let gone = self.store.unlink(entry.0);
         self.speak_of(dot);
-        if self.has_made(dot) {
+        if self.has_made(dot) && !self.is_cut() {
             // An entry of this transaction will not be in its chunk.
             let is_cell_gone = self.store.find(&cell).is_none() && self.cells.remove(&index);
-            self.wire_bytes -= entry_wire_bytes(is_cell_gone.then_some(&cell), gone.payload.len());
+            self.wire_bytes -= entry_wire_bytes(is_cell_gone.then_some(&*cell), gone.payload.len());
         }
         self.done.push(Done::Dropped { dot, cell, payload: gone.payload });
     }
@@ -295,7 +340,8 @@ impl<'s> Write<'s> {
     pub fn dropped_values(&self) -> impl Iterator<Item = (Dot, &Cell, &[u8])> {
         self.done.iter().filter_map(|done| match done {
             Done::Dropped { dot, cell, payload } if !self.has_made(*dot) && !cell.leaf.is_counter() => {
-                (cell.has_value() || cell.leaf == DataType::Catalog).then(|| (*dot, cell, cell.leaf.element(payload)))
+                (cell.has_value() || cell.leaf == DataType::Catalog)
+                    .then(|| (*dot, &**cell, cell.leaf.element(payload)))
             }
             Done::Dropped { .. } | Done::Put(_) => None,
         })
@@ -313,7 +359,13 @@ impl<'s> Write<'s> {
 
     /// Drops the observed ones among the live entries of a cell.
     pub fn remove_cell(&mut self, cell: &Cell) {
-        self.entries_of(cell).into_iter().for_each(|entry| self.remove_entry(entry));
+        let mut entries = self.entries_of(cell);
+        if entries.len() > SORTED_ABOVE {
+            // In this order the dots form few intervals, and each is appended to the context.
+            entries.sort_unstable_by_key(|entry| self.store.dot(*entry));
+            self.done.reserve_exact(entries.len() + 1);
+        }
+        entries.into_iter().for_each(|entry| self.remove_entry(entry));
     }
 
     /// The live entries of a cell. The last ones of an index are the cheapest to remove, so they come first.
@@ -324,11 +376,25 @@ impl<'s> Write<'s> {
 
     /// Commits, and gives the dots that the chunk of the transaction covers; none if nothing was changed. A transaction
     /// that only removed entries takes a dot as well, so that gaps show missing removals too.
-    pub fn commit(mut self) -> DotSet {
+    pub fn commit(self) -> DotSet {
+        let (earlier, mut last) = self.commit_pieces();
+        earlier.iter().for_each(|piece| last.dots.extend(&piece.dots));
+        last.dots
+    }
+
+    /// The same, with the earlier pieces apart from the last. Each piece takes a dot.
+    pub fn commit_pieces(mut self) -> (Vec<WritePiece>, WritePiece) {
         if self.context.is_empty() {
-            return DotSet::default();
+            return (Vec::new(), WritePiece::default());
         }
-        if !self.done.iter().any(|done| matches!(done, Done::Put(_))) {
+        let mut pieces = std::mem::take(&mut self.pieces);
+        for piece in &mut pieces {
+            piece.dots.insert(Dot { writer: self.writer, seq: Seq(self.next) });
+            piece.wire_bytes += PART_BYTES + INTERVAL_BYTES;
+            self.next += 1;
+        }
+        let wire_bytes = self.wire_bytes;
+        if !pieces.is_empty() || !self.done.iter().any(|done| matches!(done, Done::Put(_))) {
             self.next_dot();
         }
         let own = self.own();
@@ -342,15 +408,15 @@ impl<'s> Write<'s> {
                 && !self.writer.is_for_folding()
             {
                 let total = Baseline { leaf: cell.leaf, up_to: dot, total: total::amount(cell.leaf, &payload) };
-                self.store.deleted_totals.insert(cell, total);
+                self.store.deleted_totals.insert(Rc::unwrap_or_clone(cell), total);
             }
         }
-        let context = std::mem::take(&mut self.context);
-        for (writer, _) in context.iter() {
+        let last = WritePiece { dots: std::mem::take(&mut self.context), wire_bytes };
+        for (writer, _) in pieces.iter().chain([&last]).flat_map(|piece| piece.dots.iter()) {
             let index = if writer == self.writer { own } else { self.store.writers.find_or_insert(writer) };
             self.store.refresh(index);
         }
-        context
+        (pieces, last)
     }
 
     fn next_dot(&mut self) -> (u32, Dot) {

@@ -9,7 +9,7 @@ use crate::types::operation::{Operation, keyed, take_text};
 use crate::types::rights;
 use crate::values::cell::DataType;
 use crate::values::json::{self, Json, Members};
-use crate::values::number;
+use crate::values::number::{self, Decimal};
 use crate::views::Views;
 use crate::views::query::{Input, end, input, object, read, take, wrong};
 
@@ -67,6 +67,14 @@ impl Condition {
     pub fn subject(&self) -> &str {
         let (Self::Key(name, ..) | Self::View(name, _)) = self;
         name
+    }
+
+    /// Its bound, if that is a number.
+    pub fn threshold(&self) -> Option<Decimal> {
+        match self {
+            Self::Key(_, _, Bound::Number(bound)) | Self::View(_, bound) => Decimal::of_json(bound),
+            Self::Key(..) => None,
+        }
     }
 
     pub fn is_reached(&self, store: &Store, views: &Views) -> Result<bool, Refusal> {

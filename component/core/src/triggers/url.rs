@@ -51,7 +51,7 @@ impl Url {
     /// Where the header `location` of a redirect leads.
     pub fn follow(&self, location: &str) -> Result<Self, String> {
         let has_scheme = location.split(['/', '?', '#']).next().is_some_and(|first| first.contains(':'));
-        let path = self.target.split('?').next().unwrap_or_default();
+        let path = self.path();
         let next = Self::parse(&match location.as_bytes() {
             _ if has_scheme => location.to_owned(),
             [b'/', b'/', ..] => format!("{}:{location}", self.scheme()),
@@ -60,6 +60,11 @@ impl Url {
             _ => format!("{}{}{location}", self.origin(), path.trim_end_matches(|letter| letter != '/')),
         })?;
         if self.is_secure && !next.is_secure { Err("it leads from https to http".into()) } else { Ok(next) }
+    }
+
+    /// The path, without the query.
+    pub fn path(&self) -> &str {
+        self.target.split('?').next().unwrap_or_default()
     }
 
     fn scheme(&self) -> &'static str {

@@ -54,7 +54,7 @@ pub fn apply(
 }
 
 /// The cells of a map under a path.
-fn under<'s>(
+pub(super) fn under<'s>(
     store: &'s Store,
     name: &str,
     key_type: DataType,
@@ -109,16 +109,31 @@ pub fn read_fields(store: &Store, name: &str, fields: &[String], json: &mut Stri
     exists
 }
 
-/// The values under one field, with their types.
-pub fn field(store: &Store, name: &str, key_type: DataType, field: &Rc<str>) -> Vec<(DataType, String)> {
-    let mut tree = Tree::of(store, under(store, name, key_type, vec![Rc::clone(field)]));
-    let Field { mut leaves, map } = tree.fields.remove(field).unwrap_or_default();
-    if !map.fields.is_empty() {
-        let mut json = String::new();
-        map.render(&mut json);
-        leaves.push((DataType::Map, json));
+/// The types under which a field has entries. A nested map comes last.
+pub fn types_of_field(store: &Store, name: &str, key_type: DataType, field: &Rc<str>) -> Vec<DataType> {
+    let mut types = Vec::new();
+    for (cell, _) in leaves(under(store, name, key_type, vec![Rc::clone(field)])) {
+        if cell.path.len() > 1 {
+            types.push(DataType::Map);
+            break;
+        }
+        types.push(cell.leaf);
     }
-    leaves
+    types
+}
+
+/// Appends the map that these cells form below the first `depth` fields of their paths.
+pub(super) fn render<'s>(
+    store: &'s Store,
+    cells: impl Iterator<Item = (&'s Cell, CellRef)>,
+    depth: usize,
+    json: &mut String,
+) {
+    let mut tree = Tree::of(store, cells);
+    for _ in 0..depth {
+        tree = tree.fields.pop_first().map(|(_, field)| field.map).unwrap_or_default();
+    }
+    tree.render(json);
 }
 
 /// The fields of a map that hold a number, with their types and numbers, greatest first; of equal ones by name. `None`: there is no

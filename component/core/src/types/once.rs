@@ -1,19 +1,26 @@
-//! Idempotency keys. A write with a key leaves a record for a day, and a replica that has the
-//! record does not apply the write again. `retries.rs` handles replicas that both applied it.
+//! Idempotency keys. A write with a key leaves a record, and a replica that has the record does not
+//! apply the write again. `retries.rs` handles replicas that both applied it.
+//!
+//! A key that the caller chooses is kept for a window, a day by default. Client libraries send
+//! *sequenced* keys instead: a client id and a number, like Kafka's idempotent producer. A client
+//! takes the next number only after a write has succeeded without a retry, so each write replaces
+//! the record of the one before it, and the last record needs to live for minutes only.
 
 use std::collections::BTreeMap;
 
 use super::counter;
 use super::operation::PAYLOAD_MAX_BYTES;
+use crate::config::KeyLimits;
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, WriterId};
 use crate::refusal::Refusal;
-use crate::store::{Store, Write};
+use crate::store::{EntryRef, Store, Write};
 use crate::values::cell::DataType;
 use crate::values::payload::expiry::Expiry;
-use crate::values::payload::request::{self, Added, Effect, Overwritten, Recorded};
+use crate::values::payload::request::{self, Added, Effect, KeyKind, Overwritten, Recorded};
 
-pub(super) const REMEMBERED_MS: u64 = 24 * 3_600_000;
+/// How long a sequenced key is kept unless its request is retried.
+pub const SEQUENCED_MS: u64 = 5 * 60_000;
 /// The most overwritten entries that a record names, at about 12 bytes each.
 const OVERWRITTEN_MAX: usize = 256;
 
@@ -24,6 +31,25 @@ pub struct Once {
     pub key: String,
     /// Of method, path, query and body.
     pub digest: u64,
+    /// Whether the client says that an earlier attempt may have been applied.
+    pub is_retry: bool,
+}
+
+/// How long a replica keeps keys, and how much memory those of callers may take.
+#[derive(Clone, Copy, Debug)]
+pub struct Retention {
+    /// In milliseconds.
+    pub window_ms: u64,
+    /// In bytes.
+    pub budget_bytes: usize,
+}
+
+impl Retention {
+    /// For a store that is limited to `store_bytes`.
+    pub fn new(limits: KeyLimits, store_bytes: u64) -> Self {
+        let budget_bytes = usize::try_from(limits.budget_bytes.unwrap_or(store_bytes)).unwrap_or(usize::MAX);
+        Self { window_ms: limits.window_ms, budget_bytes }
+    }
 }
 
 impl Once {
@@ -34,8 +60,12 @@ impl Once {
     /// Makes the key private to a scope. It stays unscoped where a member that knows no scopes has
     /// applied the request, or may yet receive a retry of it (`has_older_members`).
     pub fn in_scope(self, scope: &str, store: &Store, has_older_members: bool) -> Self {
+        if KeyKind::of(&self.key) == KeyKind::Sequenced {
+            // Its client id is already private, and the client's token may change between writes.
+            return self;
+        }
         // No header can contain a null byte, so no unscoped key equals this one.
-        let scoped = Self { key: format!("\0{scope} {}", self.key), digest: self.digest };
+        let scoped = Self { key: format!("\0{scope} {}", self.key), ..self };
         let was_unscoped = self.first(store).is_some_and(|(dot, is_same)| is_same && !dot.writer.has_generations());
         if (was_unscoped || has_older_members) && scoped.first(store).is_none() { self } else { scoped }
     }
@@ -49,11 +79,63 @@ impl Once {
 
     /// Whether another writer has made this request too.
     pub fn is_made_by_another(&self, store: &Store, writer: WriterId) -> bool {
-        recorded(store, &self.key).keys().any(|(_, dot)| dot.writer != writer)
+        let is_marker = |record: &Recorded| record.2.is_none() && KeyKind::of(&self.key) == KeyKind::Sequenced;
+        recorded(store, &self.key).iter().any(|((_, dot), record)| dot.writer != writer && !is_marker(record))
+    }
+
+    /// The records of this key's client, with their sequence numbers. Empty for other keys.
+    fn records_of_client(&self, store: &Store) -> Vec<(u64, EntryRef)> {
+        let Some((client, _)) = request::sequence(self.key.as_bytes()) else { return Vec::new() };
+        let prefix = request::prefix_of_client(client);
+        let entries = store.find(&request::cell()).into_iter().flat_map(|found| store.entries_with(found, &prefix));
+        entries.filter_map(|entry| Some((request::sequence_of_payload(store.payload(entry))?, entry))).collect()
+    }
+
+    fn sequence_number(&self) -> Option<u64> {
+        request::sequence(self.key.as_bytes()).map(|(_, number)| number)
+    }
+
+    /// Whether its client has moved on, so that this is a delayed copy whose record may be gone.
+    pub fn is_outdated(&self, store: &Store) -> bool {
+        let own = self.sequence_number();
+        self.records_of_client(store).into_iter().any(|(number, _)| Some(number) > own)
+    }
+
+    /// The records that this write replaces. Those of a request with several attempts stay, since
+    /// the attempts are merged for as long as both records live.
+    fn replaced_records(&self, store: &Store) -> Vec<EntryRef> {
+        let (own, records) = (self.sequence_number(), self.records_of_client(store));
+        let keys = records.chunk_by(|one, other| one.0 == other.0);
+        keys.filter(|same| same.len() == 1 && Some(same[0].0) < own).map(|same| same[0].1).collect()
+    }
+
+    /// Whether this is the retry of a sequenced key whose records are all short-lived.
+    pub fn needs_extension(&self, store: &Store, retention: Retention) -> bool {
+        let own = self.sequence_number();
+        let is_long_lived = |(number, entry): (u64, EntryRef)| {
+            let Expiry { stamp, at, .. } = Expiry::of_payload(store.payload(entry));
+            Some(number) == own && at.since_ms(stamp.time()) >= retention.window_ms
+        };
+        self.is_retry && own.is_some() && !self.records_of_client(store).into_iter().any(is_long_lived)
+    }
+
+    /// Keeps the key for the whole window, by a record without an effect: a replica that is cut off
+    /// may have applied another attempt.
+    pub fn extend(&self, write: &mut Write<'_>, stamp: Stamp, retention: Retention) -> Result<(), Refusal> {
+        Ok(write.put(&request::cell(), &self.record(None, stamp, retention.window_ms)?)?)
+    }
+
+    fn record(&self, effect: Option<Effect>, stamp: Stamp, lifetime_ms: u64) -> Result<Vec<u8>, Refusal> {
+        let record = Recorded(self.key.clone(), self.digest_text(), effect);
+        let element = serde_json::to_vec(&record).expect("texts and numbers can be JSON");
+        if element.len() > PAYLOAD_MAX_BYTES {
+            return Err(Refusal::BatchTooLarge);
+        }
+        Ok(Expiry { stamp, at: stamp.time().plus_ms(lifetime_ms), is_lifted: false }.payload(DataType::GSet, &element))
     }
 
     /// Records the request, with the last dot of what it wrote.
-    pub fn remember(&self, write: &mut Write<'_>, stamp: Stamp) -> Result<(), Refusal> {
+    pub fn remember(&self, write: &mut Write<'_>, stamp: Stamp, retention: Retention) -> Result<(), Refusal> {
         let (store, own) = (write.store(), write.first() + write.made());
         // The last of a cell counts: an earlier one was deleted by the same write.
         let before: BTreeMap<_, _> = write.counts().iter().map(|count| (&count.cell, count.former)).collect();
@@ -70,18 +152,37 @@ impl Once {
             .collect();
         let effect =
             Effect(write.made(), added.collect()).with_notes(&overwritten, write.skipped(), write.replaced_ttl());
-        let record = Recorded(self.key.clone(), self.digest_text(), Some(effect));
-        let element = serde_json::to_vec(&record).expect("texts and numbers can be JSON");
-        if element.len() > PAYLOAD_MAX_BYTES {
-            return Err(Refusal::BatchTooLarge);
+        let kind = KeyKind::of(&self.key);
+        let lifetime_ms = match kind {
+            KeyKind::Sequenced if !self.is_retry => SEQUENCED_MS,
+            KeyKind::Sequenced | KeyKind::Caller => retention.window_ms,
+            KeyKind::Internal => KeyLimits::default().window_ms,
+        };
+        let payload = self.record(Some(effect), stamp, lifetime_ms)?;
+        // Removing is the way out of a full store.
+        let is_removal = write.made() == 0 && write.changes() > 0;
+        if kind == KeyKind::Caller {
+            let reserve = if is_removal { retention.budget_bytes / 4 } else { 0 };
+            if store.caller_key_bytes() + payload.len() > retention.budget_bytes.saturating_add(reserve) {
+                return Err(Refusal::KeysFull);
+            }
         }
-        if write.made() == 0 && write.changes() > 0 {
-            // Removing is the way out of a full store.
+        let replaced = self.replaced_records(store);
+        if is_removal || kind == KeyKind::Caller {
             write.lift_limit();
         }
-        let ends = Expiry { stamp, at: stamp.time().plus_ms(REMEMBERED_MS), is_lifted: false };
-        Ok(write.put(&request::cell(), &ends.payload(DataType::GSet, &element))?)
+        write.drop_entries(replaced);
+        Ok(write.put(&request::cell(), &payload)?)
     }
+}
+
+/// How long after `first`, a record, another one with its key is an attempt of the same request.
+/// Later the key may have expired, by a clock that is ahead, and be in use again.
+pub(super) fn concurrency_ms(store: &Store, first: Dot) -> u64 {
+    let entry = store.entries_within(first.writer, first.seq.0, first.seq.0).next();
+    let payload = store.payload(entry.expect("the record is live"));
+    let Expiry { stamp, at, .. } = Expiry::of_payload(payload);
+    if KeyKind::of_payload(payload) == KeyKind::Sequenced { u64::MAX } else { at.since_ms(stamp.time()) / 24 * 23 }
 }
 
 /// The requests with a key, the earliest first.
@@ -93,28 +194,4 @@ pub(super) fn recorded(store: &Store, key: &str) -> BTreeMap<(Stamp, Dot), Recor
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ids::dot::WriterId;
-    use crate::types::apply;
-    use crate::types::operation::Operation;
-    use crate::types::site::Site;
-
-    const TYPE: DataType = DataType::LwwRegister;
-
-    fn keyed(site: &mut Site, writer: u128, operation: &Operation, limit: usize) -> Result<(), Refusal> {
-        let mut write = Write::begin(&mut site.store, WriterId(writer), limit);
-        apply(&mut write, "key", TYPE, operation, site.stamp)?;
-        Once { key: "once".into(), digest: 1 }.remember(&mut write, site.stamp)?;
-        write.commit();
-        Ok(())
-    }
-
-    #[test]
-    fn a_full_store_takes_a_keyed_deletion_if_that_removes_something() {
-        let mut site = Site::new(1);
-        assert_eq!(keyed(&mut site, 1, &Operation::Delete, 0), Err(Refusal::StoreFull));
-        site.run(TYPE, r#"{"set":1}"#).unwrap();
-        assert_eq!(keyed(&mut site, 1, &Operation::Delete, 0), Ok(()));
-    }
-}
+mod tests;

@@ -8,8 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use super::counter;
-use super::once::{self, REMEMBERED_MS};
+use super::{counter, once};
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::DotSet;
@@ -19,10 +18,6 @@ use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
 use crate::values::payload::expiry::{Expiry, of_target, target_of};
 use crate::values::payload::request::{Effect, Overwritten, Recorded, Skipped};
-
-/// Attempts that are further apart are separate writes: the key may have expired, by a clock that
-/// is ahead, and be in use again.
-const CONCURRENT_MS: u64 = REMEMBERED_MS - 3_600_000;
 
 /// Clocks may be wrong about the order of attempts that are this close.
 const SIMULTANEOUS_MS: u64 = 2_000;
@@ -151,7 +146,8 @@ impl Retried {
             let Some(effect) = effect else { continue };
             let attempt = Attempt { record, effect, stamp };
             let is_same = |(other, attempts): &&mut (String, Vec<Attempt>)| {
-                *other == digest && stamp.time().since_ms(attempts[0].stamp.time()) < CONCURRENT_MS
+                let Attempt { stamp: first, record, .. } = attempts[0];
+                *other == digest && stamp.time().since_ms(first.time()) < once::concurrency_ms(store, record)
             };
             match requests.iter_mut().find(is_same) {
                 Some((_, attempts)) => attempts.push(attempt),
@@ -208,6 +204,11 @@ impl Retried {
     /// value is gone, and those with which a retry would override a TTL set after the first
     /// attempt.
     fn stale_statements(&self, store: &Store) -> DotSet {
+        let stated = |attempt: &Attempt| {
+            let items = attempt.entries(store).map(|entry| item_of(store, entry));
+            items.filter_map(|(item, is_statement)| is_statement.then_some(item)).collect::<BTreeSet<_>>()
+        };
+        let stated: Vec<_> = self.0.iter().map(stated).collect();
         let mut stale = DotSet::default();
         for attempt in &self.0 {
             for entry in attempt.entries(store) {
@@ -222,7 +223,9 @@ impl Retried {
                     let is_between = self.0[0].stamp < other.stamp && other.stamp < own.stamp;
                     is_between && own.stamp.time() < other.at && !may_be_outdated
                 };
-                if item.is_dispensable(entry, own.stamp == attempt.stamp, overrules) {
+                // Otherwise whoever replaced the value did not know the TTL, which then still applies.
+                let was_seen = !stated.iter().all(|items| items.contains(&(cell.clone(), element)));
+                if item.is_dispensable(entry, own.stamp == attempt.stamp, was_seen, overrules) {
                     stale.insert(store.dot(entry));
                 }
             }

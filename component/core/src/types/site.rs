@@ -1,5 +1,6 @@
 //! A store with a writer of its own, for tests: several sites are replicas without a network.
 
+use crate::config::KeyLimits;
 use crate::ids::clock::Stamp;
 use crate::ids::dot::WriterId;
 use crate::ids::intervals::DotSet;
@@ -7,7 +8,7 @@ use crate::ids::observed::Observed;
 use crate::refusal::Refusal;
 use crate::store::{Range, RemovedTotals, Store, Write};
 use crate::time::Timestamp;
-use crate::types::once::Once;
+use crate::types::once::{Once, Retention};
 use crate::types::operation::Operation;
 use crate::types::retries::Retried;
 use crate::types::{apply, read};
@@ -23,7 +24,8 @@ pub struct Site {
     pub store: Store,
     /// What its next write is stamped with.
     pub stamp: Stamp,
-    writer: WriterId,
+    /// The writer of its dots.
+    pub writer: WriterId,
 }
 
 impl Site {
@@ -51,7 +53,7 @@ impl Site {
 
     /// Applies an operation as an attempt of a request whose idempotency key is its text.
     pub fn run_once(&mut self, data_type: DataType, operation: &str) {
-        let once = Once { key: operation.into(), digest: 1 };
+        let once = Once { key: operation.into(), digest: 1, is_retry: false };
         self.transact(data_type, operation, None, Some(once)).expect("the test gives a good operation");
     }
 
@@ -80,7 +82,9 @@ impl Site {
         let operation = Operation::parse(data_type, members, true)?;
         let mut write = Write::begin(&mut self.store, self.writer, usize::MAX).observing(observed);
         apply(&mut write, NAME, data_type, &operation, self.stamp)?;
-        once.map_or(Ok(()), |once| once.remember(&mut write, self.stamp))?;
+        once.map_or(Ok(()), |once| {
+            once.remember(&mut write, self.stamp, Retention::new(KeyLimits::default(), u64::MAX))
+        })?;
         self.stamp = Stamp(self.stamp.0 + 1);
         let dots = write.commit();
         self.store.assert_sound();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use super::row::Row;
+use crate::store::Store;
 
 /// Rows that come (a positive count) or go. None goes before it has come.
 pub type Delta = Vec<(Row, i64)>;
@@ -25,6 +26,13 @@ pub struct TooLarge;
 impl Meter {
     pub fn work_on(&mut self, row: &str) {
         self.work += 1 + row.len() / 128;
+    }
+
+    /// Rejects a value before it is rendered, if its copies could exhaust the memory. `bytes`
+    /// bounds its length, and is only called for a store that could hold such a value.
+    pub fn admit(&self, store: &Store, bytes: impl FnOnce() -> usize) -> Result<(), TooLarge> {
+        let most = self.limit_bytes / 2;
+        if store.bytes() > most && bytes() > most { Err(TooLarge) } else { Ok(()) }
     }
 
     pub fn check(&self) -> Result<(), TooLarge> {

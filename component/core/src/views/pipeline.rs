@@ -65,7 +65,8 @@ impl Pipeline {
 
     /// The changes of its result by one item of each source.
     pub fn pull(&mut self, store: &Store, meter: &mut Meter) -> Result<Delta, TooLarge> {
-        let mut delta = self.source.pull(store, meter);
+        let mut delta = self.source.pull(store, meter)?;
+        meter.check()?;
         for operator in &mut self.operators {
             delta.iter().for_each(|(row, _)| meter.work_on(row));
             delta = match operator {
@@ -118,16 +119,16 @@ impl Combine {
                     Combination::Product if self.sides[side].len * opposite.len > PAIRS_MAX => return Err(TooLarge),
                     Combination::Product => {
                         for (other, times) in opposite.iter() {
+                            bytes += row.bytes() + other.len() + "[,]".len();
+                            if bytes > DELTA_BYTES_MAX.min(meter.limit_bytes) {
+                                return Err(TooLarge);
+                            }
                             let pair = Row::from(if side == 0 {
                                 format!("[{row},{other}]")
                             } else {
                                 format!("[{other},{row}]")
                             });
                             meter.work_on(&pair);
-                            bytes += pair.bytes();
-                            if bytes > DELTA_BYTES_MAX.min(meter.limit_bytes) {
-                                return Err(TooLarge);
-                            }
                             delta.push((pair, count * times));
                         }
                     }

@@ -20,6 +20,11 @@ impl Pointer {
         is_valid.then(|| Self(names.map(|name| name.replace("~1", "/").replace("~0", "~")).collect()))
     }
 
+    /// The names of the members on its way.
+    pub fn names(&self) -> &[String] {
+        &self.0
+    }
+
     pub fn find<'r>(&self, row: &'r str) -> Option<&'r str> {
         self.0.iter().try_fold(row, |value, name| json::member(value, name))
     }
@@ -44,6 +49,17 @@ pub enum RowStep {
 }
 
 impl RowStep {
+    /// The members of a row that it looks at.
+    pub fn pointers(&self) -> Vec<&Pointer> {
+        match self {
+            Self::Filter(tests) => {
+                tests.iter().flat_map(|(pointer, test)| test.other().into_iter().chain([pointer])).collect()
+            }
+            Self::Map(pointer) => vec![pointer],
+            Self::Pick(pointers) => pointers.iter().collect(),
+        }
+    }
+
     /// A row that lacks a member which the step names is left out.
     pub fn apply(&self, row: Row) -> Option<Row> {
         match self {
@@ -63,6 +79,11 @@ impl RowStep {
 }
 
 impl Test {
+    /// The second member that it looks at.
+    pub fn other(&self) -> Option<&Pointer> {
+        if let Self::SameAs(pointer) = self { Some(pointer) } else { None }
+    }
+
     fn holds(&self, member: &str, row: &str) -> bool {
         let equals = |one: &str, other: &str| compare(one, other) == Some(Ordering::Equal);
         match self {

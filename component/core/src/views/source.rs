@@ -6,10 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use super::bag::{Delta, ITEM_BYTES, Item, Meter};
+use super::bag::{Delta, ITEM_BYTES, Item, Meter, TooLarge};
+use super::projection::{Projection, prefilter};
 use super::query::Input;
 use super::row::{Row, RowStep, elements};
 use crate::store::{Change, Store};
+use crate::types::place::Place;
 use crate::types::{self, map, set};
 use crate::values::cell::{Cell, DataType};
 use crate::values::json;
@@ -19,6 +21,9 @@ pub struct Source {
     input: Input,
     /// The first steps of the query. They come before `rows`, so that less is kept.
     steps: Vec<RowStep>,
+    /// What they use of a row's value, and what they test without it.
+    projection: Projection,
+    prefilter: Option<RowStep>,
     /// What each item has given, to be taken back when it changes.
     rows: BTreeMap<Rc<str>, Box<[Row]>>,
     changed: BTreeSet<Rc<str>>,
@@ -29,7 +34,16 @@ pub struct Source {
 impl Source {
     pub fn new(input: Input, steps: Vec<RowStep>) -> Self {
         let first = if let Input::Keys(prefix, _) = &input { prefix.clone() } else { String::new() };
-        Self { input, steps, rows: BTreeMap::new(), changed: BTreeSet::new(), fill_from: Some(first) }
+        let (projection, prefilter) = (Projection::of(&steps), prefilter(&steps));
+        Self {
+            input,
+            steps,
+            projection,
+            prefilter,
+            rows: BTreeMap::new(),
+            changed: BTreeSet::new(),
+            fill_from: Some(first),
+        }
     }
 
     /// Gives whether the change concerns it.
@@ -56,10 +70,10 @@ impl Source {
     }
 
     /// The changes by one item.
-    pub fn pull(&mut self, store: &Store, meter: &mut Meter) -> Delta {
-        let Some(item) = self.changed.pop_first().or_else(|| self.fill(store)) else { return Delta::new() };
+    pub fn pull(&mut self, store: &Store, meter: &mut Meter) -> Result<Delta, TooLarge> {
+        let Some(item) = self.changed.pop_first().or_else(|| self.fill(store)) else { return Ok(Delta::new()) };
         meter.work_on(&item);
-        let read = self.read(store, &item).into_iter().inspect(|row| meter.work_on(row));
+        let read = self.read(store, &item, meter)?.into_iter().inspect(|row| meter.work_on(row));
         let rows: Box<[Row]> =
             read.filter_map(|row| self.steps.iter().try_fold(row, |row, step| step.apply(row))).collect();
         let bytes = |rows: &[Row]| rows.iter().map(|row| ITEM_BYTES / 2 + item.len() + row.bytes()).sum::<usize>();
@@ -67,10 +81,10 @@ impl Source {
             if rows.is_empty() { self.rows.remove(&item) } else { self.rows.insert(Rc::clone(&item), rows.clone()) };
         let former = former.unwrap_or_default();
         if former == rows {
-            return Delta::new();
+            return Ok(Delta::new());
         }
         meter.bytes = meter.bytes + bytes(&rows) - bytes(&former);
-        former.into_iter().map(|row| (row, -1)).chain(rows.into_iter().map(|row| (row, 1))).collect()
+        Ok(former.into_iter().map(|row| (row, -1)).chain(rows.into_iter().map(|row| (row, 1))).collect())
     }
 
     fn fill(&mut self, store: &Store) -> Option<Rc<str>> {
@@ -94,38 +108,57 @@ impl Source {
         Some(item)
     }
 
-    fn read(&self, store: &Store, item: &Rc<str>) -> Vec<Row> {
-        let value = |name: &str, key_type| {
-            let mut value = String::new();
-            types::read(store, name, key_type, &mut value).then_some(value)
-        };
-        let named = |(data_type, value): (DataType, String)| {
-            Row::from(format!(r#"{{"key":{},"type":"{}","value":{value}}}"#, json::text(item), data_type.name()))
-        };
-        let key = |key_type| Some(named((key_type, value(item, key_type)?)));
-        match &self.input {
-            Input::Keys(_, Some(only)) => key(*only).into_iter().collect(),
-            Input::Keys(_, None) => {
-                let cells =
-                    store.cells_from(&Cell::of_key(item, DataType::ALL[0])).take_while(|(cell, _)| cell.name == *item);
-                BTreeSet::from_iter(cells.map(|(cell, _)| cell.key_type)).into_iter().filter_map(key).collect()
+    fn read(&self, store: &Store, item: &Rc<str>, meter: &Meter) -> Result<Vec<Row>, TooLarge> {
+        let named = |data_type, value: &mut dyn FnMut(&mut String) -> Result<bool, TooLarge>| {
+            let mut row = format!(r#"{{"key":{},"type":"{}","value":"#, json::text(item), DataType::name(data_type));
+            if self.prefilter.as_ref().is_some_and(|filter| filter.apply(format!("{row}null}}").into()).is_none()) {
+                return Ok(None);
             }
+            let exists = value(&mut row)?;
+            row.push('}');
+            Ok(exists.then(|| Row::from(row)))
+        };
+        let key =
+            |key_type| named(key_type, &mut |row| self.read_value(store, &Place::key(item, key_type), meter, row));
+        let plain = |name: &str, key_type| {
+            let mut value = String::new();
+            meter.admit(store, || Place::key(name, key_type).json_bytes(store, None))?;
+            Ok(types::read(store, name, key_type, &mut value).then_some(value))
+        };
+        match &self.input {
+            Input::Keys(_, Some(only)) => Ok(key(*only)?.into_iter().collect()),
+            Input::Keys(_, None) => types::types_of(store, item).filter_map(|it| key(it).transpose()).collect(),
             Input::Key(name, key_type) if key_type.has_fields() => {
-                map::field(store, name, *key_type, item).into_iter().map(named).collect()
+                let row = |data_type| {
+                    let place = Place::field(name, *key_type, item, data_type);
+                    named(data_type, &mut |row| self.read_value(store, &place, meter, row)).transpose()
+                };
+                map::types_of_field(store, name, *key_type, item).into_iter().filter_map(row).collect()
             }
             Input::Key(name, key_type) if key_type.is_set() => {
                 let found = store.find(&Cell::of_key(name, *key_type));
-                found
-                    .filter(|found| set::has(store, *found, *key_type, item))
-                    .map(|_| Rc::clone(item))
-                    .into_iter()
-                    .collect()
+                let is_present = found.is_some_and(|found| set::has(store, found, *key_type, item));
+                Ok(is_present.then(|| Rc::clone(item)).into_iter().collect())
             }
             Input::Key(name, DataType::MvRegister) => {
-                elements(&value(name, DataType::MvRegister).unwrap_or_default()).map(Row::from).collect()
+                Ok(elements(&plain(name, DataType::MvRegister)?.unwrap_or_default()).map(Row::from).collect())
             }
-            Input::Key(name, key_type) => value(name, *key_type).map(Row::from).into_iter().collect(),
+            Input::Key(name, key_type) => Ok(plain(name, *key_type)?.map(Row::from).into_iter().collect()),
             Input::View(_) => unreachable!("views are resolved before they are computed"),
         }
+    }
+
+    /// Appends as much of a value as the steps use. Returns whether it exists.
+    fn read_value(&self, store: &Store, place: &Place, meter: &Meter, json: &mut String) -> Result<bool, TooLarge> {
+        let fields = match &self.projection {
+            Projection::Fields(fields) if fields.is_empty() => {
+                json.push_str("null");
+                return Ok(place.exists(store));
+            }
+            Projection::Fields(fields) if place.has_fields() => Some(fields),
+            Projection::Fields(_) | Projection::Whole => None,
+        };
+        meter.admit(store, || place.json_bytes(store, fields))?;
+        Ok(place.read(store, fields, json))
     }
 }

@@ -280,9 +280,8 @@ impl<'i> Judge<'i> {
     /// Whether this attempt may have been overwritten by the retry of an older request. That
     /// request, and what follows it, then miss the other attempts (a limit of "Retries").
     fn may_miss_reordered(&self, removal: usize, write: usize) -> bool {
-        let (Event { seen, spared, .. }, attempts) = (self.event(removal), self.attempts(write));
-        let applied = seen.may | spared.unwrap_or_default() | EventSet::of(removal);
-        let overwriters = (applied & self.item.writes) - attempts;
+        let (Event { seen, .. }, attempts) = (self.event(removal), self.attempts(write));
+        let overwriters = (self.known.may & self.item.writes) - attempts;
         !seen.must.contains(attempts)
             && overwriters.any(|retry| {
                 let may_be_older = |first| !attempts.any(|attempt| self.precedes_once(attempt, first));

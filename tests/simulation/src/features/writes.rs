@@ -39,6 +39,11 @@ struct Operation {
     json: Value,
 }
 
+/// Every other request has a sequenced key, as client libraries send them.
+fn idempotency_key(request: usize) -> String {
+    if request.is_multiple_of(2) { format!("request-{request}") } else { format!("dayfly-seq:{request:016}:1") }
+}
+
 /// A read whose context a removal can send as `dayfly-observed`.
 #[derive(Clone, Debug)]
 pub struct Observation {
@@ -216,7 +221,7 @@ impl Scenario<'_> {
         http.headers.extend(observation.iter().map(|it| ("dayfly-observed".into(), it.context.clone())));
         let is_retryable = self.keys[operations[0].key].has_retries && self.rng.below(4) > 0;
         if is_retryable {
-            http.headers.push(("idempotency-key".into(), format!("request-{}", self.requests.len())));
+            http.headers.push(("idempotency-key".into(), idempotency_key(self.requests.len())));
         }
         self.requests.push(ClientRequest { http, operations, observation, is_retryable, is_key_reused: false });
         self.requests.len() - 1
@@ -303,6 +308,9 @@ impl Scenario<'_> {
 
     fn attempt(&mut self, Attempt { node, request, lease, was_connected, .. }: Attempt) -> Result<()> {
         let mut http = self.requests[request].http.clone();
+        if !self.attempts_of(request).1.is_empty() {
+            http.headers.push(("dayfly-retry".into(), "true".into()));
+        }
         http.headers.extend(lease.map(|lease| ("dayfly-lease".into(), lease)));
         let (response, body) = self.send(node, &http)?;
         if let Some(lease) = header(&response, "dayfly-lease") {
@@ -531,7 +539,7 @@ impl Scenario<'_> {
         self.requests[request].is_key_reused = true;
         let name = format!("reuse-{request}");
         let mut http = json_request("POST", &format!("/v1/data/gcounter/{name}"), &json!({ "increment": 1 }));
-        http.headers.push(("idempotency-key".into(), format!("request-{request}")));
+        http.headers.push(("idempotency-key".into(), idempotency_key(request)));
         let (_, body) = self.send(node, &http)?;
         if body["error"]["code"] != "key_reused" && body["error"]["code"] != "not_yet" {
             self.violate(Rule::KeyScope, None, &format!("r{} responds to a reused key with {body}", node.0));

@@ -145,6 +145,23 @@ fn collecting_a_retried_write_does_not_revive_an_overruled_ttl() {
 }
 
 #[test]
+fn a_retried_ttl_survives_a_concurrent_replacement_of_its_value() {
+    let (register, [mut first, mut second]) = (DataType::MaxRegister, sites(true));
+    let mut third = Site::new(WriterId::fresh(first.stamp.time(), &mut || 3 << 32).with_generations().0);
+    third.set_clock(first.stamp.time());
+    third.run(register, r#"{"set":8}"#).unwrap();
+    for site in [&mut first, &mut second] {
+        site.take(&third);
+        site.run_once(register, r#"{"set":1,"expires_in":60}"#);
+    }
+    third.run(register, r#"{"set":9}"#).unwrap();
+    first.take(&third);
+    settle(&mut first, &mut second, register);
+    let item = first.store.item(&Cell::of_key("key", register), &[]);
+    assert!(item.current().is_some(), "a replica will cover the new value with this TTL");
+}
+
+#[test]
 fn a_late_retry_does_not_extend_a_shortened_ttl() {
     let (counter, [mut first, mut second]) = (DataType::GCounter, sites(true));
     first.run(counter, r#"{"increment":2,"expires_in":600}"#).unwrap();

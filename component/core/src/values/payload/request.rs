@@ -3,6 +3,8 @@
 //! It is the expiry of an element that nobody has added, in a set with a reserved name. So no client sees it, it goes by itself, and it
 //! costs one entry. The element is JSON: `[key, digest, effect]`.
 
+use std::ops::RangeInclusive;
+
 use serde::{Deserialize, Serialize};
 
 use super::expiry::target;
@@ -26,6 +28,78 @@ pub fn is_cell(cell: &Cell) -> bool {
 /// What the entries with this key begin with, in the index of their cell.
 pub fn prefix(key: &str) -> Vec<u8> {
     target(DataType::GSet, format!("[{},", serde_json::Value::from(key)).as_bytes())
+}
+
+/// How a sequenced key begins. A client id, a colon and a sequence number follow.
+pub const SEQUENCED: &str = "dayfly-seq:";
+/// How the key of a trigger's write begins. No header can contain a null byte.
+pub const OF_TRIGGER: &str = "\0trigger ";
+/// Client ids are random, and this long so that they cannot be guessed.
+const CLIENT_ID_BYTES: RangeInclusive<usize> = 16..=64;
+
+/// Who has chosen an idempotency key, which decides how long it is kept and in which budget.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyKind {
+    /// The application.
+    Caller,
+    /// A client library, for its automatic retries.
+    Sequenced,
+    /// The database.
+    Internal,
+}
+
+impl KeyKind {
+    /// The kind of a key.
+    pub fn of(key: &str) -> Self {
+        match sequence(key.as_bytes()) {
+            Some(_) => Self::Sequenced,
+            None if key.starts_with(OF_TRIGGER) => Self::Internal,
+            None => Self::Caller,
+        }
+    }
+
+    /// The kind of the key in a record, without parsing all of it.
+    pub fn of_payload(payload: &[u8]) -> Self {
+        match sequence_of_payload(payload) {
+            Some(_) => Self::Sequenced,
+            None if escaped_key(payload).starts_with(br"\u0000trigger ") => Self::Internal,
+            None => Self::Caller,
+        }
+    }
+}
+
+/// Splits a sequenced key into all that precedes its sequence number, and that number.
+pub fn sequence(key: &[u8]) -> Option<(&[u8], u64)> {
+    let rest = key.strip_prefix(SEQUENCED.as_bytes())?;
+    let id_bytes = rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte)).count();
+    let digits = rest[id_bytes..].strip_prefix(b":").filter(|digits| digits.iter().all(u8::is_ascii_digit))?;
+    let number = str::from_utf8(digits).ok()?.parse().ok()?;
+    CLIENT_ID_BYTES.contains(&id_bytes).then_some((&key[..key.len() - digits.len()], number))
+}
+
+/// The sequence number in a record, if its key is sequenced.
+pub fn sequence_of_payload(payload: &[u8]) -> Option<u64> {
+    sequence(escaped_key(payload)).map(|(_, number)| number)
+}
+
+/// The key of a record as JSON has it, up to the first quote. A sequenced key needs no escapes.
+fn escaped_key(payload: &[u8]) -> &[u8] {
+    let rest = DataType::Expiry.element(payload).get(KEY_OFFSET..).unwrap_or_default();
+    rest.split(|byte| *byte == b'"').next().unwrap_or_default()
+}
+
+/// Where the key begins in the element of a record: after the type, a bracket and a quote.
+const KEY_OFFSET: usize = 3;
+
+/// What the records of one client begin with. `client` is the first part of [`sequence`].
+pub fn prefix_of_client(client: &[u8]) -> Vec<u8> {
+    target(DataType::GSet, &[b"[\"", client].concat())
+}
+
+/// What the records begin with that have the same sequenced key as this one.
+pub fn prefix_of_sequenced(payload: &[u8]) -> &[u8] {
+    let element = DataType::Expiry.element(payload);
+    element.get(..=KEY_OFFSET + escaped_key(payload).len()).unwrap_or(element)
 }
 
 /// The key, the digest of the request, and what it did. Members' format 2 has no effect.

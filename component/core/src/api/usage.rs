@@ -1,0 +1,118 @@
+//! `GET /v1/usage`: the keys and prefixes that take the most memory.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use serde::Serialize;
+
+use super::answer::Answer;
+use super::{page, query};
+use crate::refusal::Refusal;
+use crate::store::Store;
+use crate::values::cell::{Cell, DataType};
+
+/// The characters that end a level of a key's name.
+const SEPARATORS: [char; 2] = ['/', ':'];
+
+/// What the request asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UsageQuery {
+    /// Only keys that begin with this count, and prefixes are one level longer.
+    pub prefix: String,
+    /// How many keys, and how many prefixes.
+    pub limit: usize,
+}
+
+impl UsageQuery {
+    pub const QUERY: [&str; 2] = ["prefix", "limit"];
+
+    pub fn parse(text: &str) -> Result<Self, Refusal> {
+        let [prefix, limit] = query::parameters(text, Self::QUERY)?;
+        Ok(Self { prefix: prefix.unwrap_or_default(), limit: page::number_of("limit", limit, 1..=1000, 100)? })
+    }
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct KeyUsage<'s> {
+    bytes: usize,
+    key: &'s str,
+    #[serde(rename = "type")]
+    data_type: &'static str,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct PrefixUsage<'s> {
+    bytes: usize,
+    prefix: &'s str,
+    keys: usize,
+}
+
+/// The greatest of the items that were added.
+struct Largest<T> {
+    items: BinaryHeap<Reverse<T>>,
+    limit: usize,
+}
+
+impl<T: Ord> Largest<T> {
+    fn new(limit: usize) -> Self {
+        Self { items: BinaryHeap::new(), limit }
+    }
+
+    fn add(&mut self, item: T) {
+        self.items.push(Reverse(item));
+        if self.items.len() > self.limit {
+            self.items.pop();
+        }
+    }
+
+    fn descending(self) -> Vec<T> {
+        self.items.into_sorted_vec().into_iter().map(|Reverse(item)| item).collect()
+    }
+}
+
+/// The keys with this prefix in order, including expired ones that still take memory.
+fn keys<'s>(store: &'s Store, prefix: &'s str) -> impl Iterator<Item = KeyUsage<'s>> {
+    let cells = store.cells_from(&Cell::of_key(prefix, DataType::ALL[0]));
+    let mut cells = cells.take_while(move |(cell, _)| cell.name.starts_with(prefix)).peekable();
+    let all = std::iter::from_fn(move || {
+        let (first, _) = *cells.peek()?;
+        let (mut bytes, mut has_value) = (0, false);
+        let is_same_key = |cell: &Cell| (&cell.name, cell.key_type) == (&first.name, first.key_type);
+        while let Some((cell, found)) = cells.next_if(|(cell, _)| is_same_key(cell)) {
+            bytes += store.bytes_of_cell(found);
+            has_value |= cell.has_value();
+        }
+        Some(has_value.then(|| KeyUsage { bytes, key: &first.name, data_type: first.key_type.name() }))
+    });
+    all.flatten()
+}
+
+impl Answer {
+    /// The largest keys and prefixes. It takes time in proportion to the entries under the prefix.
+    pub fn usage(store: &Store, UsageQuery { prefix, limit }: &UsageQuery) -> Self {
+        #[derive(Serialize)]
+        struct Body<'s> {
+            keys: Vec<KeyUsage<'s>>,
+            prefixes: Vec<PrefixUsage<'s>>,
+        }
+        let (mut largest_keys, mut prefixes) = (Largest::new(*limit), Largest::new(*limit));
+        // The keys of one prefix are adjacent.
+        let mut group: Option<PrefixUsage<'_>> = None;
+        for key in keys(store, prefix) {
+            if let Some(end) = key.key[prefix.len()..].find(SEPARATORS) {
+                let longer = &key.key[..=prefix.len() + end];
+                if let Some(complete) = group.take_if(|group| group.prefix != longer) {
+                    prefixes.add(complete);
+                }
+                let group = group.get_or_insert(PrefixUsage { bytes: 0, prefix: longer, keys: 0 });
+                group.bytes += key.bytes;
+                group.keys += 1;
+            }
+            largest_keys.add(key);
+        }
+        if let Some(last) = group {
+            prefixes.add(last);
+        }
+        Self::of(200, &Body { keys: largest_keys.descending(), prefixes: prefixes.descending() })
+    }
+}

@@ -1,0 +1,99 @@
+//! The triggers that wait for their bounds, indexed so that a change checks few of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use super::definition::Condition;
+use crate::store::Store;
+use crate::values::cell::DataType;
+use crate::values::number::Decimal;
+use crate::views::Views;
+
+/// The name of a key with its type, or of a view.
+type Subject = (Rc<str>, Option<DataType>);
+
+/// The names of the triggers that wait for one subject.
+#[derive(Default)]
+struct Group {
+    /// Those with a numeric bound. A value reaches the bounds at one end of this order first.
+    by_threshold: BTreeSet<(Decimal, Rc<str>)>,
+    others: BTreeSet<Rc<str>>,
+}
+
+#[derive(Default)]
+pub struct Waiting {
+    /// The id and the condition of each trigger.
+    conditions: BTreeMap<Rc<str>, (u64, Condition)>,
+    groups: BTreeMap<Subject, Group>,
+    /// The triggers that are new, and the subjects that have changed, since the last check.
+    added: BTreeSet<Rc<str>>,
+    changed: BTreeSet<Subject>,
+}
+
+fn subject(condition: &Condition) -> Subject {
+    let data_type = if let Condition::Key(_, data_type, _) = condition { Some(*data_type) } else { None };
+    (condition.subject().into(), data_type)
+}
+
+impl Waiting {
+    pub fn len(&self) -> usize {
+        self.conditions.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.conditions.is_empty()
+    }
+
+    /// Whether some trigger may have reached its bound since the last check.
+    pub fn has_unchecked(&self) -> bool {
+        !self.added.is_empty() || !self.changed.is_empty()
+    }
+
+    pub fn insert(&mut self, name: &Rc<str>, id: u64, condition: Condition) {
+        let group = self.groups.entry(subject(&condition)).or_default();
+        match condition.threshold() {
+            Some(threshold) => group.by_threshold.insert((threshold, Rc::clone(name))),
+            None => group.others.insert(Rc::clone(name)),
+        };
+        self.conditions.insert(Rc::clone(name), (id, condition));
+        self.added.insert(Rc::clone(name));
+    }
+
+    /// Returns the id of the trigger, if it was waiting.
+    pub fn remove(&mut self, name: &Rc<str>) -> Option<u64> {
+        let (id, condition) = self.conditions.remove(name)?;
+        self.added.remove(name);
+        let subject = subject(&condition);
+        let group = self.groups.get_mut(&subject).expect("each trigger is in its group");
+        match condition.threshold() {
+            Some(threshold) => group.by_threshold.remove(&(threshold, Rc::clone(name))),
+            None => group.others.remove(name),
+        };
+        if group.by_threshold.is_empty() && group.others.is_empty() {
+            self.groups.remove(&subject);
+            self.changed.remove(&subject);
+        }
+        Some(id)
+    }
+
+    /// Notes that a key or a view of this name has changed.
+    pub fn note(&mut self, name: &Rc<str>) {
+        let subjects = self.groups.range((Rc::clone(name), None)..).map(|(subject, _)| subject);
+        self.changed.extend(subjects.take_while(|(other, _)| other == name).cloned());
+    }
+
+    /// Removes and returns the triggers that have reached their bounds, with their ids.
+    pub fn take_reached(&mut self, store: &Store, views: &Views) -> Vec<(Rc<str>, u64)> {
+        let (added, changed) = (std::mem::take(&mut self.added), std::mem::take(&mut self.changed));
+        let is_reached = |name: &&Rc<str>| self.conditions[*name].1.is_reached(store, views) == Ok(true);
+        let mut reached: BTreeSet<Rc<str>> = added.iter().filter(is_reached).cloned().collect();
+        for group in changed.iter().map(|subject| &self.groups[subject]) {
+            let ascending = group.by_threshold.iter().map(|(_, name)| name);
+            reached.extend(ascending.clone().take_while(is_reached).cloned());
+            // For a minimum.
+            reached.extend(ascending.rev().take_while(is_reached).cloned());
+            reached.extend(group.others.iter().filter(is_reached).cloned());
+        }
+        reached.into_iter().filter_map(|name| self.remove(&name).map(|id| (name, id))).collect()
+    }
+}

@@ -1,0 +1,128 @@
+//! Replicas on a virtual clock, with a broker that delivers and confirms at once.
+
+use std::collections::VecDeque;
+
+use dayfly_core::config::Config;
+use dayfly_core::effect::{Effects, Receipt, Route, Verdict};
+use dayfly_core::http::{Request, Response};
+use dayfly_core::replica::Replica;
+use dayfly_core::time::Timestamp;
+use serde_json::Value;
+
+use crate::life::{BEGIN, CLUSTER, Life};
+
+const NAMES: [&str; 2] = ["a", "b"];
+const LEASE_MS: u64 = 60_000;
+
+pub struct Cluster {
+    pub lives: Vec<Life>,
+    pub now: u64,
+    /// The size of each frame that was sent to everyone.
+    pub frame_bytes: Vec<usize>,
+    /// The index in `frame_bytes` of a frame that the broker confirms and drops.
+    pub lost_frame: Option<usize>,
+    next_ticks: Vec<Option<Timestamp>>,
+    renew_at: u64,
+}
+
+pub fn config() -> Config {
+    Config { bootstrap_ms: 0, ..Config::usual(CLUSTER) }
+}
+
+pub fn request(method: &str, target: &str, body: &Value, headers: &[(&str, &str)]) -> Request {
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    Request {
+        method: method.into(),
+        path: path.into(),
+        query: query.into(),
+        headers: headers.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect(),
+        body: if body.is_null() { Vec::new() } else { body.to_string().into_bytes() },
+    }
+}
+
+pub fn json_of(response: &Response) -> Value {
+    serde_json::from_slice(&response.body).unwrap_or_default()
+}
+
+impl Cluster {
+    pub fn new(count: usize, config: &Config) -> Self {
+        let lives = (0..count).map(|index| Life::with(NAMES[index], config.clone(), index as u64 + 1)).collect();
+        let next_ticks = vec![None; count];
+        let mut cluster = Self { lives, now: 0, frame_bytes: Vec::new(), lost_frame: None, next_ticks, renew_at: 0 };
+        cluster.pass(1_000);
+        cluster
+    }
+
+    pub fn send(&mut self, index: usize, request: &Request) -> Response {
+        let mut response = self.lives[index].call(self.now, |replica, turn| replica.invoke(request, turn));
+        self.carry_out(index, std::mem::take(&mut response.effects));
+        response
+    }
+
+    /// Sends a request to the first replica, and checks that it succeeds.
+    pub fn ok(&mut self, method: &str, target: &str, body: &Value) -> Value {
+        let response = self.send(0, &request(method, target, body, &[]));
+        assert!(response.status < 300, "{method} {target}: {}", json_of(&response));
+        json_of(&response)
+    }
+
+    pub fn get(&mut self, target: &str) -> Value {
+        self.ok("GET", target, &Value::Null)
+    }
+
+    /// Lets time pass, with the ticks that the replicas ask for.
+    pub fn pass(&mut self, ms: u64) {
+        let end = self.now + ms;
+        loop {
+            let ticks = self.next_ticks.iter().flatten().map(|at| at.0 - BEGIN);
+            let next = ticks.fold(self.renew_at, u64::min).max(self.now + 1);
+            if next > end {
+                break;
+            }
+            self.now = next;
+            let renews = self.now >= self.renew_at;
+            if renews {
+                self.renew_at = self.now + LEASE_MS / 2;
+            }
+            for index in 0..self.lives.len() {
+                let until = Timestamp(BEGIN + self.now + LEASE_MS);
+                let effects = self.lives[index].call(self.now, |replica, turn| {
+                    if renews { replica.wake(until, turn) } else { replica.tick(turn) }
+                });
+                self.carry_out(index, effects);
+            }
+        }
+        self.now = end;
+    }
+
+    pub fn replica(&mut self, index: usize) -> &mut Replica {
+        &mut self.lives[index].replica
+    }
+
+    fn carry_out(&mut self, index: usize, effects: Effects) {
+        self.next_ticks[index] = effects.next_tick;
+        let mut frames: VecDeque<_> = effects.frames.into_iter().map(|frame| (index, frame)).collect();
+        while let Some((sender, frame)) = frames.pop_front() {
+            let is_lost = frame.route == Route::Everyone && self.lost_frame == Some(self.frame_bytes.len());
+            self.frame_bytes.extend((frame.route == Route::Everyone).then_some(frame.body.len()));
+            let receipts = [Receipt { id: frame.id, verdict: Verdict::Confirmed }];
+            let mut calls = vec![(sender, self.lives[sender].call(self.now, |it, turn| it.settle(&receipts, turn)))];
+            for (receiver, life) in self.lives.iter_mut().enumerate() {
+                let is_addressed = match &frame.route {
+                    Route::Everyone => receiver != sender && !is_lost,
+                    Route::One(name) => name == NAMES[receiver],
+                    Route::Anyone | Route::Combiner => receiver == 0,
+                    Route::Log => false,
+                };
+                if is_addressed {
+                    let bodies = std::slice::from_ref(&frame.body);
+                    calls.push((receiver, life.call(self.now, |replica, turn| replica.receive(bodies, turn))));
+                }
+            }
+            for (index, effects) in calls {
+                self.next_ticks[index] = effects.next_tick;
+                frames.extend(effects.frames.into_iter().map(|frame| (index, frame)));
+            }
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! A watch with a session token is evaluated again only when it may have changed.
+
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, config, request};
+
+fn changed(cluster: &mut Cluster) -> Vec<u64> {
+    let now = cluster.now;
+    cluster.lives[1].call(now, |replica, turn| replica.changed(turn))
+}
+
+/// Returns the token of the write.
+fn increment(cluster: &mut Cluster, key: &str) -> String {
+    let response =
+        cluster.send(0, &request("POST", &format!("/v1/data/gcounter/{key}"), &json!({"increment": 1}), &[]));
+    response.headers.into_iter().find(|(name, _)| name == "dayfly-context").unwrap().1
+}
+
+#[test]
+fn a_watch_with_a_token_changes_when_that_is_met_and_then_only_with_its_key() {
+    let mut cluster = Cluster::new(2, &config());
+    cluster.lost_frame = Some(cluster.frame_bytes.len());
+    let token = increment(&mut cluster, "other");
+    let read = request("GET", "/v1/data/gcounter/watched", &Value::Null, &[("dayfly-after", &token)]);
+    let watch = cluster.replica(1).watch(&read);
+    assert_eq!(cluster.send(1, &read).status, 503);
+    assert!(changed(&mut cluster).is_empty());
+    cluster.pass(10_000);
+    assert_eq!(changed(&mut cluster), [watch]);
+    assert_eq!(cluster.send(1, &read).status, 404);
+    increment(&mut cluster, "other");
+    assert!(changed(&mut cluster).is_empty());
+    increment(&mut cluster, "watched");
+    assert_eq!(changed(&mut cluster), [watch]);
+}
