@@ -15,6 +15,7 @@ pub use client::status::{StatusArgs, status};
 pub use client::table::Table;
 pub use client::trigger::{TriggerArgs, run as trigger};
 pub use client::url::parse as parse_url;
+pub use client::usage::{UsageArgs, usage};
 pub use client::view::{ViewArgs, run as view};
 pub use client::watch::{WatchArgs, watch};
 pub use client::{Failure, text};

@@ -10,7 +10,7 @@ use crate::access::{Keys, Pass};
 use crate::calls::{Call, CallReply};
 use crate::contract::{self, Config, Effects, Part, Receipt, Request, Response, Saved, Started};
 use crate::guest::Guest;
-use crate::limits::Limits;
+use crate::limits::{KeyLimits, Limits};
 use crate::lost::{CallError, Cause, Lost};
 use crate::world::World;
 
@@ -298,6 +298,15 @@ impl Instance {
             set.typed(&*store)?.call(store, (&*keys.cluster, token_keys, cluster_keys))
         })?;
         self.check = Some(check);
+        outcome.map_err(unfit)
+    }
+
+    /// `idempotency.set-limits`. An instance that does not take them must not be used.
+    pub(crate) fn limit_keys(&mut self, KeyLimits { window_ms, budget_bytes }: KeyLimits) -> Result<(), Lost> {
+        let set = function(&mut self.store, &self.instance, "dayfly:replica/idempotency@0.1.0", "set-limits");
+        let set = set.ok_or_else(|| unfit("this component has no settings for idempotency keys".to_owned()))?;
+        let (outcome,): (Result<(), String>,) =
+            self.call(|store, _| set.typed(&*store)?.call(store, (window_ms, budget_bytes)))?;
         outcome.map_err(unfit)
     }
 

@@ -41,7 +41,7 @@ pub use checkpoint::{DirectoryVault, FolderLock, Loaded, MemoryVault, Vault, Vau
 pub use dayfly_amqp::Secret;
 pub use drive::{Latency, Received, Sent, Traffic, Volume, Watched};
 pub use instance::{Instance, usual_config};
-pub use limits::Limits;
+pub use limits::{KeyLimits, Limits};
 pub use lost::{CallError, Cause, Lost};
 pub use options::{Confirm, Grant, Lease, ReplicaOptions};
 pub use replica::{InvokeError, LEAVE_PATIENCE, Replica, SERVED_MS, StartError};

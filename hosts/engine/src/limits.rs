@@ -13,8 +13,8 @@ use crate::target::Target;
 pub struct Limits {
     /// How many instances may live at once: 1 to 100,000. Address space is set aside for all of them, memory is not.
     pub instances: u32,
-    /// The most memory an instance may have, in bytes: 1 MiB to 4 GiB, rounded up to 64 KiB. `config.store-bytes` says
-    /// that it should be four times that. Instances times this must fit the address space: 64 TiB. Up to about 16,000
+    /// The most memory an instance may have, in bytes: 1 MiB to 4 GiB, rounded up to 64 KiB. [`Self::memory_for`]
+    /// says how much a store needs. Instances times this must fit the address space: 64 TiB. Up to about 16,000
     /// instances, calls are a third faster, whatever this is: each then has all that a guest can address set aside.
     pub memory_bytes: u64,
     /// How long one call may run before its instance is lost, in milliseconds: 10 to 60,000. A call whose thread was
@@ -24,7 +24,7 @@ pub struct Limits {
 }
 
 impl Default for Limits {
-    /// 1,000 instances, 256 MiB each (four times the usual `store-bytes`), ten seconds a call: on a slow machine a call may take
+    /// 1,000 instances, 256 MiB each, ten seconds a call: on a slow machine a call may take
     /// more than one where the state is large, and the instance that is lost then may be the last that is complete.
     fn default() -> Self {
         Self { instances: 1_000, memory_bytes: 256 << 20, call_ms: 10_000 }
@@ -45,7 +45,31 @@ const CORE_INSTANCES_PER_COMPONENT: u32 = 8;
 /// Tables that one component may have: the module's own, and one of the shim.
 const TABLES_PER_COMPONENT: u32 = 4;
 
+/// What an instance needs however small its store is: for its code, and for the largest request.
+const MEMORY_FLOOR_BYTES: u64 = 32 << 20;
+
+/// The limits of the idempotency keys that callers choose, as in `wit/idempotency.wit`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyLimits {
+    /// How long a key is kept, in milliseconds.
+    pub window_ms: u64,
+    /// How much memory the keys may take, in bytes. `None`: as much as the store.
+    pub budget_bytes: Option<u64>,
+}
+
+impl Default for KeyLimits {
+    fn default() -> Self {
+        Self { window_ms: 24 * 3_600_000, budget_bytes: None }
+    }
+}
+
 impl Limits {
+    /// The memory limit for an instance with this store, as `wit/lifecycle.wit` asks for it. It
+    /// covers the copies that the largest requests make, and is seldom used up.
+    pub fn memory_for(store_bytes: u64, keys: KeyLimits) -> u64 {
+        (7 * store_bytes + keys.budget_bytes.unwrap_or(store_bytes) + MEMORY_FLOOR_BYTES).min(ROOMY_SLOT_BYTES)
+    }
+
     pub(crate) fn check(&self) -> Result<(), RuntimeError> {
         let within = [
             ("instances must be 1 to 100000", (1..=100_000).contains(&self.instances)),

@@ -15,7 +15,7 @@ use crate::contract::ReplicaPre;
 use crate::guest::Guest;
 use crate::imports;
 use crate::instance::Instance;
-use crate::limits::Limits;
+use crate::limits::{KeyLimits, Limits};
 use crate::lost::Lost;
 use crate::runtime_error::RuntimeError;
 use crate::stopwatch::Ticker;
@@ -28,6 +28,7 @@ use crate::world::{SystemWorld, World};
 pub struct Runtime {
     shared: Arc<Shared>,
     keys: Arc<Keys>,
+    key_limits: KeyLimits,
 }
 
 struct Shared {
@@ -115,7 +116,8 @@ impl Runtime {
         imports::add_to_linker(&mut linker).map_err(contract)?;
         let pre = ReplicaPre::new(linker.instantiate_pre(component).map_err(contract)?).map_err(contract)?;
         let ticker = Ticker::start(&engine);
-        Ok(Self { shared: Arc::new(Shared { pre, engine, component_hash, limits, ticker }), keys: Arc::default() })
+        let shared = Arc::new(Shared { pre, engine, component_hash, limits, ticker });
+        Ok(Self { shared, keys: Arc::default(), key_limits: KeyLimits::default() })
     }
 
     /// The SHA-256 of the component's bytes as 64 hex digits; belongs into `config.component-hash`.
@@ -125,9 +127,15 @@ impl Runtime {
 
     /// The same runtime, whose instances have these keys. An error says what is wrong with them.
     pub fn with_keys(&self, keys: Keys) -> Result<Self, String> {
-        let runtime = Self { shared: Arc::clone(&self.shared), keys: Arc::new(keys) };
+        let runtime = Self { keys: Arc::new(keys), ..self.clone() };
         runtime.instantiate(SystemWorld).map_err(|lost| lost.detail)?;
         Ok(runtime)
+    }
+
+    /// The same runtime, whose instances have these limits for idempotency keys. Limits that are
+    /// out of bounds make [`Self::instantiate`] fail.
+    pub fn with_key_limits(self, key_limits: KeyLimits) -> Self {
+        Self { key_limits, ..self }
     }
 
     pub(crate) fn keys(&self) -> &Keys {
@@ -145,6 +153,9 @@ impl Runtime {
         let mut instance = Instance::new(&self.shared.engine, &self.shared.pre, self.shared.limits, Box::new(world))?;
         if self.keys.token_keys.is_some() || self.keys.cluster_keys.is_some() {
             instance.set_keys(&self.keys)?;
+        }
+        if self.key_limits != KeyLimits::default() {
+            instance.limit_keys(self.key_limits)?;
         }
         Ok(instance)
     }

@@ -82,14 +82,26 @@ fn id_of(etag: &str) -> &str {
     etag.trim_start_matches("W/").trim_matches('"')
 }
 
+/// What follows the body of an event.
+pub const EVENT_END: &[u8] = b"\n\n";
+
+fn event_start(etag: &str) -> Vec<u8> {
+    [b"id: ", id_of(etag).as_bytes(), b"\ndata: "].concat()
+}
+
 /// An event that has this answer, whose body is JSON in one line.
 pub fn event(etag: &str, body: &[u8]) -> Vec<u8> {
-    [b"id: ", id_of(etag).as_bytes(), b"\ndata: ", body, b"\n\n"].concat()
+    [&event_start(etag), body, EVENT_END].concat()
 }
 
 /// The event with an answer that its client does not have. `last` is the id of the event that it had last. An answer without a tag, as
 /// earlier components give it, is news each time; that of a replica that is still being filled is none, since a page cannot tell.
 pub fn news(status: u16, headers: &[(String, String)], body: &[u8], last: &mut Option<String>) -> Option<Vec<u8>> {
+    start_of_news(status, headers, last).map(|start| [&start, body, EVENT_END].concat())
+}
+
+/// What precedes the body in [`news`], for a host that sends the body without copying it.
+pub fn start_of_news(status: u16, headers: &[(String, String)], last: &mut Option<String>) -> Option<Vec<u8>> {
     let tag = tag_of(headers).unwrap_or_default();
     let id = id_of(tag);
     let is_incomplete = headers.iter().any(|(name, value)| name == "dayfly-complete" && value == "false");
@@ -97,7 +109,7 @@ pub fn news(status: u16, headers: &[(String, String)], body: &[u8], last: &mut O
         return None;
     }
     *last = Some(id.to_owned());
-    Some(event(tag, body))
+    Some(event_start(tag))
 }
 
 #[cfg(test)]

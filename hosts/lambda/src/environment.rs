@@ -8,7 +8,7 @@ use std::time::Duration;
 use dayfly_bucket::Bucket;
 use dayfly_engine::amqp::QueueType;
 use dayfly_engine::contract::Config;
-use dayfly_engine::{AmqpConfig, Confirm, Keys, Secret, usual_config};
+use dayfly_engine::{AmqpConfig, Confirm, KeyLimits, Keys, Secret, usual_config};
 
 /// The shortest and longest time that a replica lingers after an answer: Lambda ends no invocation later.
 const LINGER_SECONDS: (f64, f64) = (0.0, 900.0);
@@ -33,6 +33,7 @@ pub struct Environment {
     pub broker: AmqpConfig,
     pub config: Config,
     pub keys: Keys,
+    pub key_limits: KeyLimits,
     pub confirm: Confirm,
     /// Where state is stored. Nothing is sent to it before the first event.
     pub bucket: Option<Arc<Bucket>>,
@@ -88,6 +89,11 @@ impl Environment {
         if let Some(seconds) = variables.number("DAYFLY_RETENTION", 1, 604_800)? {
             config.retention_ms = 1_000 * seconds;
         }
+        let window_seconds = variables.number("DAYFLY_IDEMPOTENCY_SECONDS", 60, 604_800)?;
+        let key_limits = KeyLimits {
+            window_ms: window_seconds.map_or(KeyLimits::default().window_ms, |seconds| 1_000 * seconds),
+            budget_bytes: variables.number("DAYFLY_IDEMPOTENCY_MIB", 1, 1_024)?.map(|mib| mib << 20),
+        };
         let log = variables.switch("DAYFLY_LOG")?.unwrap_or(false);
         let log_mib = match variables.number("DAYFLY_LOG_MIB", 16, 1_048_576)? {
             Some(mib) => mib,
@@ -126,6 +132,7 @@ impl Environment {
             broker,
             config,
             keys,
+            key_limits,
             confirm,
             bucket,
             save_every,

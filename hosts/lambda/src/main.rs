@@ -120,9 +120,10 @@ fn prepare() -> Result<Host, Unfit> {
         return Err(bad(format!("{name} is missing: Lambda and its emulators set it")));
     }
     let environment = Environment::read(variable).map_err(bad)?;
-    // What wit/lifecycle.wit asks for: four times the store.
-    let memory_bytes = 4 * environment.config.store_bytes;
+    let memory_bytes = Limits::memory_for(environment.config.store_bytes, environment.key_limits);
     let limits = Limits { instances: INSTANCES, memory_bytes, ..Limits::default() };
+    // The limit is for the worst case. This is enough for a full store with its views.
+    let memory_bytes = 4 * environment.config.store_bytes;
     let given_mib = variable("AWS_LAMBDA_FUNCTION_MEMORY_SIZE").and_then(|mib| mib.parse::<u64>().ok());
     if let Some(given_mib) = given_mib.filter(|mib| *mib < memory_bytes >> 20) {
         warn!(
@@ -135,7 +136,7 @@ fn prepare() -> Result<Host, Unfit> {
     // SAFETY: the package was made by `Runtime::precompile` and is not written to: Lambda mounts it for reading.
     let runtime = unsafe { Runtime::map(&folder, limits) };
     let runtime = runtime.map_err(|error| Unfit { kind: "Dayfly.Component", reason: error.to_string() })?;
-    let runtime = runtime.with_keys(environment.keys.clone()).map_err(bad)?;
+    let runtime = runtime.with_key_limits(environment.key_limits).with_keys(environment.keys.clone()).map_err(bad)?;
     if let Some(hosts) = &environment.trigger_hosts {
         let mut instance = runtime.instantiate(SystemWorld).map_err(|lost| bad(lost.to_string()))?;
         instance.allow_calls(hosts).map_err(|error| bad(format!("DAYFLY_TRIGGER_HOSTS: {error}")))?;

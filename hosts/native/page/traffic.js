@@ -31,6 +31,7 @@ export function showTraffic(status, members, metric) {
   const failed = metric("requests_total", 'status="5xx"');
   setChildren("traffic", [
     tile("Stored", bytes(status.store_bytes), `keys: ${number(status.keys)}, entries: ${number(status.entries)}`),
+    ...(status.usage ? [usageTile(status.usage)] : []),
     rateTile("Requests", "requests", number, `${number(metric("requests_total"))} in all, ${number(failed)} failed`),
     rateTile("Broker frames", "frames", number, `${number(metric("frames_total"))} in all`),
     rateTile("Broker traffic", "frame_bytes", bytes, `${bytes(metric("frame_bytes_total"))} in all`),
@@ -71,4 +72,12 @@ function bytes(count) {
 
 function usd(amount) {
   return `$${amount.toFixed(2)}`;
+}
+
+/** How full the store is, and what fills it. */
+function usageTile({ data, sequenced_keys, caller_keys, writers, views, limit }) {
+  const percent = Math.floor((100 * (data + sequenced_keys + writers)) / limit);
+  const parts = { data, "idempotency keys": sequenced_keys + caller_keys, writers, views };
+  const note = Object.entries(parts).map(([name, size]) => `${name}: ${bytes(size)}`);
+  return tile("Store usage", `${percent}\u00a0% of ${bytes(limit)}`, note.join(", "));
 }

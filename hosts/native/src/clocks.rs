@@ -1,4 +1,4 @@
-//! Whose clocks are off, for the logs.
+//! Whose clocks are off, for the logs. The same polling also feeds `fullness`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tracing::warn;
 
+use crate::fullness::Fullness;
 use crate::metrics::{ClockOff, Status};
 
 const LOOK: Duration = Duration::from_secs(10);
@@ -13,12 +14,14 @@ const LOOK: Duration = Duration::from_secs(10);
 /// Tells the logs whose clock is off, once, and again when that is over. `ask` gives what those replicas of this process
 /// say that are awake; they share its clock.
 pub async fn follow(ask: impl AsyncFn() -> Vec<Status>) {
-    let mut told = BTreeSet::new();
+    let (mut told, mut fullness) = (BTreeSet::new(), Fullness::default());
     loop {
         sleep(LOOK).await;
         let statuses = ask().await;
         // While all are frozen nobody knows.
         if !statuses.is_empty() {
+            let usages: Vec<_> = statuses.iter().filter_map(|status| status.usage).collect();
+            fullness.note(&usages).iter().for_each(|warning| warn!("{warning}"));
             let off = statuses.into_iter().flat_map(|status| status.clocks_off);
             note(&mut told, off).iter().for_each(|change| warn!("{change}"));
         }

@@ -196,6 +196,8 @@ fn permission(permission: &Permission) -> Check {
         Some(reason) => {
             let advice = if permission.what.contains("stream") {
                 "enable streams (RabbitMQ 3.10 or later, feature flag stream_queue), or do without --log"
+            } else if reason.contains("overflow") {
+                "give the queues `^dayfly\\..*\\.node\\.` a policy of higher priority that sets no overflow"
             } else {
                 "grant the user configure and read on `^dayfly\\..*`, and write on `^(dayfly\\..*|amq\\.default)$` (rabbitmqctl \
                  set_permissions)"

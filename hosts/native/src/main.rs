@@ -12,6 +12,7 @@ use dayfly_experiments::{ExperimentArgs, Wrong};
 
 mod clocks;
 mod doctor;
+mod fullness;
 mod life;
 mod logging;
 mod manual;
@@ -98,6 +99,7 @@ enum Command {
     Trigger(commands::TriggerArgs),
     Members(commands::MembersArgs),
     Status(commands::StatusArgs),
+    Usage(commands::UsageArgs),
     Load(commands::LoadArgs),
     Token(Box<TokenArgs>),
     Config(Box<ConfigArgs>),
@@ -125,6 +127,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Trigger(args) => commands::trigger(&args)?,
         Command::Members(args) => commands::members(&args)?,
         Command::Status(args) => commands::status(&args)?,
+        Command::Usage(args) => commands::usage(&args)?,
         Command::Precompile(args) => precompile::run(&args)?,
         Command::Token(args) => token::run(&args)?,
         Command::Config(args) => settings::config(&args)?,

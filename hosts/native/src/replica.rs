@@ -11,8 +11,8 @@ use dayfly_commands::Failure;
 use dayfly_engine::amqp::QueueType;
 use dayfly_engine::contract::Config;
 use dayfly_engine::{
-    AmqpBroker, AmqpConfig, Broker, BrokerError, Bus, BusConfig, Confirm, Keys, Limits, Objects, ReplicaOptions,
-    Runtime, StartError, archive, usual_config,
+    AmqpBroker, AmqpConfig, Broker, BrokerError, Bus, BusConfig, Confirm, KeyLimits, Keys, Limits, Objects,
+    ReplicaOptions, Runtime, StartError, archive, usual_config,
 };
 use dayfly_pages::Strangers;
 use tokio::net::TcpListener;
@@ -21,8 +21,8 @@ use tokio::runtime::Handle;
 use crate::COMPONENT;
 use crate::settings::table::{
     ALLOW_HOST, ALLOW_ORIGIN, AWAKE_SECONDS, BROKER, BURST_MS, CA_FILE, CLUSTER, CLUSTER_KEYS, COMBINE_ABOVE,
-    COMBINE_MS, CONFIRM, DATA, FRAME_KIB, HOLD_FOLDING, INBOX_MIB, LISTEN, LOG, LOG_MIB, QUEUE_TYPE, REPAIR_KIB,
-    RETENTION, SAVE_SECONDS, STORE_MIB, TOKEN_KEYS, TRIGGER_HOSTS,
+    COMBINE_MS, CONFIRM, DATA, FRAME_KIB, HOLD_FOLDING, IDEMPOTENCY_MIB, IDEMPOTENCY_SECONDS, INBOX_MIB, LISTEN, LOG,
+    LOG_MIB, QUEUE_TYPE, REPAIR_KIB, RETENTION, SAVE_SECONDS, STORE_MIB, TOKEN_KEYS, TRIGGER_HOSTS,
 };
 use crate::settings::{Origin, Values};
 
@@ -73,9 +73,14 @@ pub fn log_mib(values: &Values) -> u64 {
     }
 }
 
-pub fn limits(config: &Config, instances: u32) -> Limits {
-    // What wit/lifecycle.wit asks for: four times the store.
-    Limits { instances, memory_bytes: 4 * config.store_bytes, ..Limits::default() }
+pub fn limits(values: &Values, instances: u32) -> Limits {
+    let memory_bytes = Limits::memory_for(values.number(&STORE_MIB) << 20, key_limits(values));
+    Limits { instances, memory_bytes, ..Limits::default() }
+}
+
+fn key_limits(values: &Values) -> KeyLimits {
+    let budget_bytes = values.number_given(&IDEMPOTENCY_MIB).map(|mib| mib << 20);
+    KeyLimits { window_ms: 1_000 * values.number(&IDEMPOTENCY_SECONDS), budget_bytes }
 }
 
 /// Compiles the component, for instances with the keys of the settings. One more than the limits say checks tokens.
@@ -83,7 +88,8 @@ pub fn runtime(values: &Values, limits: Limits) -> anyhow::Result<Runtime> {
     let [token_keys, cluster_keys] = [&TOKEN_KEYS, &CLUSTER_KEYS].map(|keys| values.secret_given(keys).cloned());
     let keys = Keys { cluster: values.text(&CLUSTER).to_owned(), token_keys, cluster_keys };
     let runtime = Runtime::new(COMPONENT, Limits { instances: limits.instances + 1, ..limits });
-    runtime.context("the replica component cannot be run")?.with_keys(keys).map_err(anyhow::Error::msg)
+    let runtime = runtime.context("the replica component cannot be run")?.with_key_limits(key_limits(values));
+    runtime.with_keys(keys).map_err(anyhow::Error::msg)
 }
 
 /// A warning if other machines can connect, and need no token.

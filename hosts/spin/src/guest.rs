@@ -54,6 +54,7 @@ mod bindings {
                 import dayfly:replica/log-check@0.1.0;
                 import dayfly:replica/bursts@0.1.0;
                 import dayfly:replica/journal@0.1.0;
+                import dayfly:replica/idempotency@0.1.0;
             }
         ",
         runtime_path: "spin_sdk::wit_bindgen::rt",

@@ -53,6 +53,9 @@ pub struct Settings {
     pub repair_bytes: u32,
     pub burst_ms: u32,
     pub store_bytes: u64,
+    /// The window and the budget of idempotency keys.
+    pub idempotency_ms: u64,
+    pub idempotency_bytes: u64,
     pub combine_above: u32,
     pub combine_ms: u32,
     pub log_bytes: u64,
@@ -98,6 +101,7 @@ impl Settings {
             Some(word) => QueueType::of_word(&word).ok_or("the variable queue_type must be one of classic, quorum")?,
             None => QueueType::default(),
         };
+        let store_mib = variables.number("store_mib", 1, 1_024, 64)?;
         let missing = "the variable broker is missing: give it as amqp://USER:PASSWORD@HOST:PORT/VHOST";
         Ok(Self {
             broker: variables.text("broker").ok_or(missing)?,
@@ -114,7 +118,9 @@ impl Settings {
             frame_bytes: variables.small("frame_kib", 4, 1_024, 64, KIB)?,
             repair_bytes: variables.small("repair_kib", 4, 16_384, 256, KIB)?,
             burst_ms: variables.small("burst_ms", 0, 1_000, 5, 1)?,
-            store_bytes: variables.number("store_mib", 1, 1_024, 64)? * MIB,
+            store_bytes: store_mib * MIB,
+            idempotency_ms: variables.number("idempotency_seconds", 60, RETENTION_MAX_S, 86_400)? * 1_000,
+            idempotency_bytes: variables.number("idempotency_mib", 1, 1_024, store_mib)? * MIB,
             combine_above: variables.small("combine_above", 0, 1_000_000, 32, 1)?,
             combine_ms: variables.small("combine_ms", 1, 60_000, 100, 1)?,
             log_bytes: variables.number("log_mib", 0, 1_048_576, 0)? * MIB,

@@ -17,6 +17,7 @@ pub mod table;
 pub mod text;
 pub mod trigger;
 pub mod url;
+pub mod usage;
 pub mod view;
 pub mod watch;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dayfly_amqp::{Argument, Arguments, DeliveryLimit, Names, Queue, Refusal};
+use dayfly_amqp::{Argument, Arguments, Bounds, DeliveryLimit, Names, Queue, QueueType, Refusal};
 use futures_util::StreamExt;
 use lapin::options::{
     BasicConsumeOptions, BasicPublishOptions, ConfirmSelectOptions, ExchangeDeclareOptions, ExchangeDeleteOptions,
@@ -122,7 +122,12 @@ pub async fn inspect_with_inboxes(config: &AmqpConfig, replicas: &[String]) -> R
                 found.flaw = flaw_of(&connection, queue, greeting.unlimited()).await?;
             }
         }
-        Ok((found, permissions(&connection, names, config.log_bytes > 0).await?))
+        let mut permissions = permissions(&connection, names, config.log_bytes > 0).await?;
+        // In a classic queue its own argument takes precedence over a policy.
+        if config.queue_type == QueueType::Quorum {
+            permissions.push(overflow(&connection, names, greeting.unlimited()).await?);
+        }
+        Ok((found, permissions))
     };
     let mut alarm = Alarm::of(&connection);
     let (found, permissions) = tokio::select! {
@@ -328,6 +333,37 @@ async fn permissions(connection: &Connection, names: &Names, logs: bool) -> Resu
     note("delete an exchange", deleted.refused(|| format!("deleting {name}")));
     tried.dedup();
     Ok(tried)
+}
+
+/// A quorum queue notices that it is full only a few messages later.
+const OVERFLOW_MESSAGES: usize = 32;
+
+/// Overfills a temporary inbox, to see whether a policy overrides its `drop-head`.
+async fn overflow(connection: &Connection, names: &Names, limit: DeliveryLimit) -> Result<Permission, BrokerError> {
+    let random = getrandom::u64().map_err(|error| BrokerError::Refused(format!("no randomness: {error}")))?;
+    let bounds = Bounds { inbox_bytes: 1, ..Bounds::default() };
+    let inbox = Queue::inbox(names, &format!("doctor-{random:016x}"), &bounds, TEMPORARY_MS);
+    let name = inbox.name.as_str();
+    let is_rejected = async |channel: &Channel| {
+        ask_for(channel, name, table(&inbox.quorum_arguments(limit))).await?;
+        channel.confirm_select(ConfirmSelectOptions::default()).await?;
+        let mut is_rejected = false;
+        for _ in 0..OVERFLOW_MESSAGES {
+            let (options, properties) = (BasicPublishOptions::default(), BasicProperties::default());
+            is_rejected |=
+                channel.basic_publish("".into(), name.into(), options, b"doctor", properties).await?.await?.is_nack();
+        }
+        channel.queue_delete(name.into(), QueueDeleteOptions::default()).await?;
+        Ok::<_, lapin::Error>(is_rejected)
+    };
+    let refused = match over(connection, is_rejected).await? {
+        Ok(false) => None,
+        Ok(true) => {
+            Some("a policy sets overflow: reject-publish, so a dead replica's full inbox blocks all writes".to_owned())
+        }
+        Err(error) => Some(plain(&error)),
+    };
+    Ok(Permission { what: "overfill an inbox", refused })
 }
 
 async fn fan_out(channel: &Channel, name: &str) -> Result<(), BrokerError> {

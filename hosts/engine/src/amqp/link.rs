@@ -490,7 +490,9 @@ impl Link for AmqpLink {
     }
 
     fn blocked(&self) -> Option<String> {
-        self.wires.as_ref()?.publisher.seat.blocked()
+        let rejected = "a queue rejects them, as a full inbox does under a policy with overflow: reject-publish";
+        let alarm = self.wires.as_ref()?.publisher.seat.blocked();
+        alarm.or_else(|| self.outcomes.is_fan_out_rejected.then(|| rejected.to_owned()))
     }
 
     fn acknowledge(&mut self, tags: &[u64]) {

@@ -26,16 +26,25 @@ pub(super) struct Outcomes {
     pending: FuturesUnordered<Pin<Box<dyn Future<Output = Outcome> + Send>>>,
     /// Numbers of frames that came back and are not settled.
     returned: BTreeSet<u64>,
+    /// Whether the broker has rejected the last frame for all replicas that it has settled.
+    pub(super) is_fan_out_rejected: bool,
 }
 
 struct Outcome {
     number: u64,
+    is_for_all: bool,
     result: Result<Confirmation, lapin::Error>,
 }
 
 impl Outcomes {
     pub(super) fn new() -> Self {
-        Self { first: 0, frames: VecDeque::new(), pending: FuturesUnordered::new(), returned: BTreeSet::new() }
+        Self {
+            first: 0,
+            frames: VecDeque::new(),
+            pending: FuturesUnordered::new(),
+            returned: BTreeSet::new(),
+            is_fan_out_rejected: false,
+        }
     }
 
     /// Hands a frame to the connection, which sends it in its own time.
@@ -54,7 +63,7 @@ impl Outcomes {
         if mandatory {
             properties = properties.with_message_id(number.to_string().into());
         }
-        let channel = channel.clone();
+        let (channel, is_for_all) = (channel.clone(), !exchange.is_empty());
         let mut sending: Pin<Box<dyn Future<Output = Outcome> + Send>> = Box::pin(async move {
             let options = BasicPublishOptions { mandatory, immediate: false };
             let published = channel.basic_publish(exchange.into(), key.into(), options, &frame.body, properties).await;
@@ -62,7 +71,7 @@ impl Outcomes {
                 Ok(confirm) => confirm.await,
                 Err(error) => Err(error),
             };
-            Outcome { number, result }
+            Outcome { number, is_for_all, result }
         });
         // The first look puts it into the connection's queue: here, so that the order is that of the calls.
         match sending.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -84,6 +93,9 @@ impl Outcomes {
                 Confirmation::Nack(returned) => (Verdict::Failed, returned),
                 Confirmation::NotRequested => unreachable!("the channel confirms"),
             };
+            if outcome.is_for_all {
+                self.is_fan_out_rejected = verdict == Verdict::Failed;
+            }
             self.returned.extend(returned.as_ref().and_then(number_of));
             let index = usize::try_from(outcome.number - self.first).expect("a frame under way is in the list");
             self.frames[index].1 = Some(verdict);

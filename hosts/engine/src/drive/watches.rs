@@ -25,6 +25,10 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How long an answer stands at least, for each client that gets it: so however fast a value changes, most of the time is left to
 /// other requests.
 const PACE: Duration = Duration::from_micros(30);
+/// A read that takes longer to evaluate is costly. Such reads take turns, and each is followed by a
+/// pause of so many times its duration: together they get a fifth of the replica's time.
+const COSTLY: Duration = Duration::from_millis(2);
+const PAUSE_FACTOR: u32 = 4;
 /// How long a watch waits before it is evaluated again, after its response could not be stored.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -54,6 +58,7 @@ struct Read {
     is_due: bool,
     /// It is not asked again before.
     stands_until: Instant,
+    is_costly: bool,
 }
 
 /// A response that must not be published before the state that it shows is stored.
@@ -91,6 +96,8 @@ pub(super) struct Watches {
     /// By what is asked.
     reads: BTreeMap<String, Read>,
     looked_at: Option<Instant>,
+    /// No costly read is evaluated again before.
+    paused_until: Option<Instant>,
 }
 
 /// What tells reads apart.
@@ -109,9 +116,16 @@ impl Watches {
         self.reads.values_mut().for_each(Read::release);
     }
 
+    /// When a read is to be evaluated again; `None` if it is up to date or waits for a save.
+    fn ready_at(&self, read: &Read) -> Option<Instant> {
+        read.is_stale()
+            .then_some(read.stands_until)
+            .map(|at| at.max(self.paused_until.filter(|_| read.is_costly).unwrap_or(at)))
+    }
+
     /// When to look again, whatever happens until then.
     pub(super) fn due(&self) -> Option<Instant> {
-        let paced = self.reads.values().filter(|read| read.is_stale()).map(|read| read.stands_until);
+        let paced = self.reads.values().filter_map(|read| self.ready_at(read));
         let look = self.looked_at.filter(|_| !self.reads.is_empty()).map(|at| at + LOOK_EVERY);
         paced.chain(look).min()
     }
@@ -140,7 +154,15 @@ impl Drive {
                 // Before it is asked, so that no change falls between.
                 let watch = self.instance.watch(&request)?.unwrap_or_default();
                 let (answers, first) = watch::channel(None);
-                let read = Read { request, watch, answers, held: None, is_due: false, stands_until: Instant::now() };
+                let read = Read {
+                    request,
+                    watch,
+                    answers,
+                    held: None,
+                    is_due: false,
+                    stands_until: Instant::now(),
+                    is_costly: false,
+                };
                 self.watches.reads.insert(key.clone(), read);
                 self.watches.looked_at.get_or_insert_with(Instant::now);
                 (first, true)
@@ -175,10 +197,15 @@ impl Drive {
             }
             None => {}
         }
-        let due = |(_, read): &(&String, &Read)| read.is_stale() && read.stands_until <= now;
-        let due: Vec<String> = self.watches.reads.iter().filter(due).map(|(key, _)| key.clone()).collect();
-        for key in due {
-            let Some(read) = self.watches.reads.get(&key) else { continue };
+        let is_ready = |watches: &Watches, read: &Read| watches.ready_at(read).is_some_and(|at| at <= now);
+        let due = self.watches.reads.iter().filter(|(_, read)| is_ready(&self.watches, read));
+        let mut due: Vec<(Instant, String)> = due.map(|(key, read)| (read.stands_until, key.clone())).collect();
+        // The read that has waited longest comes first, in case a costly one pauses the others.
+        due.sort_unstable();
+        for (_, key) in due {
+            let Some(read) = self.watches.reads.get(&key).filter(|read| is_ready(&self.watches, read)) else {
+                continue;
+            };
             if read.answers.receiver_count() == 0 {
                 let watch = read.watch;
                 self.watches.reads.remove(&key);
@@ -193,9 +220,14 @@ impl Drive {
     /// Evaluates a watched read. A changed response is published, or held until it is stored.
     fn evaluate(&mut self, key: &str, now: Instant) -> Result<(), End> {
         let Some(request) = self.watches.reads.get(key).map(|read| read.request.clone()) else { return Ok(()) };
+        let began = Instant::now();
         let response = self.look(&request)?;
+        let took = began.elapsed();
         let Some(read) = self.watches.reads.get_mut(key) else { return Ok(()) };
-        read.is_due = false;
+        (read.is_due, read.is_costly, read.stands_until) = (false, took > COSTLY, read.stands_until.max(now));
+        if read.is_costly {
+            self.watches.paused_until = self.watches.paused_until.max(Some(began + took * (1 + PAUSE_FACTOR)));
+        }
         if read.answers.borrow().as_ref().is_some_and(|published| is_same(published, &response)) {
             return Ok(());
         }

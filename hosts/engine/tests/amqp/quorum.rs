@@ -8,7 +8,7 @@ use lapin::types::{AMQPValue, FieldTable};
 use lapin::uri::AMQPUri;
 use lapin::{Connection, ConnectionProperties};
 
-use crate::rig::{Cluster, url};
+use crate::rig::{Cluster, control, url};
 
 /// Differs from the expiry that the doctor assumes, as a real cluster's does.
 const RETENTION_MS: u64 = 7_200_000;
@@ -74,6 +74,40 @@ async fn existing_queues_attach_and_the_doctor_flags_a_finite_limit_until_they_a
         assert_eq!(flaws(&cluster).await, [], "{limit:?}");
         cluster.purge(&["a"]).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_policy_that_rejects_publishes_is_reported_by_the_doctor_and_the_link() {
+    let cluster =
+        Cluster::with("overflow", |config| (config.queue_type, config.inbox_bytes) = (QueueType::Quorum, 1 << 20))
+            .await;
+    let objections = async || {
+        let permissions = amqp::inspect(&cluster.config).await.expect("it connects").permissions;
+        permissions.into_iter().filter_map(|permission| permission.refused).collect::<Vec<_>>()
+    };
+    assert_eq!(objections().await, [""; 0]);
+    control(&[
+        "set_policy",
+        "overflow",
+        r"^dayfly\.overflow-",
+        r#"{"overflow":"reject-publish"}"#,
+        "--apply-to",
+        "queues",
+    ])
+    .await;
+    assert!(matches!(&objections().await[..], [reason] if reason.contains("overflow: reject-publish")));
+
+    cluster.attach_for("dead", RETENTION_MS).await.link.detach().await;
+    let mut peer = cluster.attach_for("a", RETENTION_MS).await;
+    assert_eq!(peer.link.blocked(), None);
+    let mut published = 0;
+    while peer.publish(Route::Everyone, &vec![0; 60_000]).await == Verdict::Confirmed {
+        published += 1;
+        assert!(published < 100, "the full inbox rejects nothing");
+    }
+    assert!(peer.link.blocked().is_some_and(|reason| reason.contains("reject-publish")));
+    control(&["clear_policy", "overflow"]).await;
+    cluster.purge(&["a", "dead"]).await;
 }
 
 async fn quorum_cluster() -> Cluster {

@@ -14,7 +14,7 @@ use dayfly_engine::contract::Request;
 use tokio::time::timeout;
 
 pub use exposition::{Exposition, Type};
-pub use observed::{ClockOff, Observed, Status, write as write_replicas};
+pub use observed::{ClockOff, Observed, Status, Usage, write as write_replicas};
 
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 

@@ -21,6 +21,8 @@ pub struct Status {
     pub keys: u64,
     pub writers: u64,
     pub store_bytes: u64,
+    /// None: the component does not report it.
+    pub usage: Option<Usage>,
     pub unsettled: u64,
     pub repair: Repair,
     pub dropped: BTreeMap<String, u64>,
@@ -32,6 +34,17 @@ pub struct Status {
     pub views: Option<Views>,
     pub triggers: Option<Triggers>,
     pub leases: Option<Leases>,
+}
+
+/// What fills the store, and the limits, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+pub struct Usage {
+    pub data: u64,
+    pub sequenced_keys: u64,
+    pub caller_keys: u64,
+    pub writers: u64,
+    pub limit: u64,
+    pub caller_keys_limit: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -120,7 +133,7 @@ const FAMILIES: &[Family] = families! {
     "dayfly_connected" Sum, seen => f64::from(seen.report.connected);
         "Whether the replica is linked to its broker (1) or not (0); one that is frozen is not.";
     "dayfly_blocked" Sum, seen => f64::from(seen.report.blocked.is_some());
-        "Whether the broker takes no messages from the replica (1): it is short of memory or disk.";
+        "Whether the broker takes no messages from the replica (1): it is short of memory or disk, or a queue rejects them.";
     "dayfly_entries" Greatest, seen => seen.status.as_ref()?.entries as f64;
         "Live entries in the store.";
     "dayfly_keys" Greatest, seen => seen.status.as_ref()?.keys as f64;
@@ -137,6 +150,18 @@ const FAMILIES: &[Family] = families! {
         "Writer ids that the replica took over from replicas that left.";
     "dayfly_store_bytes" Sum, seen => seen.status.as_ref()?.store_bytes as f64;
         "Memory that the state takes, estimated from counts.";
+    "dayfly_store_limit_bytes" Sum, seen => seen.status.as_ref()?.usage?.limit as f64;
+        "The size of data, sequenced keys and writer metadata together at which writes are rejected.";
+    "dayfly_data_bytes" Sum, seen => seen.status.as_ref()?.usage?.data as f64;
+        "Memory that keys take, with their values and TTLs.";
+    "dayfly_writer_bytes" Sum, seen => seen.status.as_ref()?.usage?.writers as f64;
+        "Memory that writer metadata takes.";
+    "dayfly_sequenced_key_bytes" Sum, seen => seen.status.as_ref()?.usage?.sequenced_keys as f64;
+        "Memory that the automatic idempotency keys of client libraries take.";
+    "dayfly_caller_key_bytes" Sum, seen => seen.status.as_ref()?.usage?.caller_keys as f64;
+        "Memory that the idempotency keys chosen by callers take.";
+    "dayfly_caller_key_limit_bytes" Sum, seen => seen.status.as_ref()?.usage?.caller_keys_limit as f64;
+        "The budget for the idempotency keys chosen by callers.";
     "dayfly_views" Greatest, seen => seen.status.as_ref()?.views?.count as f64;
         "Views that are defined.";
     "dayfly_view_bytes" Sum, seen => seen.status.as_ref()?.views?.bytes as f64;

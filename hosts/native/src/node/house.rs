@@ -1,7 +1,8 @@
 //! The replica as the HTTP server sees it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use dayfly_engine::contract::{Request, Response};
@@ -18,7 +19,8 @@ use crate::serve::{House, Readiness, Refusal, Woken};
 pub struct NodeHouse(Arc<Shared>);
 
 struct Shared {
-    replica: Replica,
+    replica: RwLock<Replica>,
+    restarts: AtomicU64,
     /// How many requests may be under way.
     room: Semaphore,
     answers: Answers,
@@ -28,19 +30,32 @@ const STATUS_MAX: Duration = Duration::from_secs(2);
 
 impl NodeHouse {
     pub fn new(replica: Replica, requests_max: usize) -> Self {
-        Self(Arc::new(Shared { replica, room: Semaphore::new(requests_max.max(1)), answers: Answers::default() }))
+        let (room, replica) = (Semaphore::new(requests_max.max(1)), RwLock::new(replica));
+        Self(Arc::new(Shared { replica, restarts: AtomicU64::new(0), room, answers: Answers::default() }))
+    }
+
+    /// Serves from this replica, in place of one whose instance was lost.
+    pub fn replace(&self, replica: Replica) {
+        *self.0.replica.write().unwrap_or_else(PoisonError::into_inner) = replica;
+        self.0.restarts.fetch_add(1, Ordering::Relaxed);
+    }
+
+    fn replica(&self) -> Replica {
+        self.0.replica.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub async fn status(&self) -> Option<Status> {
-        metrics::status_within(&self.0.replica, STATUS_MAX).await
+        metrics::status_within(&self.replica(), STATUS_MAX).await
     }
 
     /// The replica, if it is meant.
-    fn of(&self, name: Option<&str>) -> Result<&Replica, Refusal> {
-        let own = self.0.replica.name();
+    fn of(&self, name: Option<&str>) -> Result<Replica, Refusal> {
+        let replica = self.replica();
         match name {
-            Some(name) if name != own => Err(Refusal::NoReplica(format!("only {own} lives here"))),
-            _ => Ok(&self.0.replica),
+            Some(name) if name != replica.name() => {
+                Err(Refusal::NoReplica(format!("only {} lives here", replica.name())))
+            }
+            _ => Ok(replica),
         }
     }
 }
@@ -62,15 +77,15 @@ impl House for NodeHouse {
     }
 
     async fn wake(&self, name: Option<&str>, _: Duration) -> Result<Woken, Refusal> {
-        Ok(Woken { replica: self.of(name)?.clone(), started: None, stands: true })
+        Ok(Woken { replica: self.of(name)?, started: None, stands: true })
     }
 
     fn lives(&self) -> bool {
-        !matches!(self.0.replica.report().phase, Phase::Ended(_))
+        !matches!(self.replica().report().phase, Phase::Ended(_))
     }
 
     fn readiness(&self) -> Readiness {
-        let reports = [self.0.replica.report()];
+        let reports = [self.replica().report()];
         let [report] = &reports;
         let (code, message) = match &report.phase {
             Phase::Ended(ended) => ("ended", format!("the replica has ended: {ended}")),
@@ -85,7 +100,7 @@ impl House for NodeHouse {
     }
 
     async fn metrics(&self) -> String {
-        let replica = &self.0.replica;
+        let replica = self.replica();
         let status = self.status().await;
         let observed =
             Observed { name: replica.name().to_owned(), report: replica.report(), traffic: replica.traffic(), status };
@@ -95,6 +110,13 @@ impl House for NodeHouse {
         for (state, number) in self.members().await {
             page.sample("dayfly_members", &[("replica", replica.name()), ("state", &state)], number as f64);
         }
+        let (name, restarts) = ("dayfly_instance_restarts_total", self.0.restarts.load(Ordering::Relaxed));
+        page.family(
+            name,
+            Type::Counter,
+            "How often the node has replaced an instance that trapped or ran out of memory.",
+        );
+        page.sample(name, &[("replica", replica.name())], restarts as f64);
         metrics::write_process(&mut page, &self.0.answers);
         page.into_text()
     }
@@ -114,7 +136,8 @@ impl NodeHouse {
         let mut counts: BTreeMap<String, u64> = STATES.map(|state| (state.to_owned(), 0)).into();
         let mut query = format!("limit={MEMBERS_PAGE}");
         for _ in 0..PAGES_MAX {
-            let asked = self.0.replica.peek(metrics::peeking("/v1/members", &query));
+            let replica = self.replica();
+            let asked = replica.peek(metrics::peeking("/v1/members", &query));
             let Ok(Some(answer)) = timeout(STATUS_MAX, asked).await else { break };
             let page: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
             for member in page["members"].as_array().into_iter().flatten() {

@@ -2,14 +2,17 @@
 
 mod farewell;
 mod house;
+mod restarts;
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use dayfly_commands::Failure;
 use dayfly_engine::{
-    BrokerError, Confirm, DirectoryVault, Ended, Gate, Lease, Replica, ReplicaOptions, Runtime, SystemWorld, Vault,
+    BrokerError, Cause, Confirm, DirectoryVault, Ended, Gate, Lease, Replica, ReplicaOptions, Runtime, SystemWorld,
+    Vault,
 };
 use serde_json::json;
 use tokio::sync::watch;
@@ -23,6 +26,7 @@ use crate::up::replicas_in;
 use crate::{clocks, life, logging, replica};
 use farewell::Farewell;
 use house::NodeHouse;
+use restarts::Restarts;
 
 const AFTER_HELP: &str = "\
 When it is ready it prints a line with its name and URL, or with --json an object; everything else goes to the log, on
@@ -49,8 +53,8 @@ Examples:
 
 Exit codes:
   0    ended by a signal, in good order: all writes are sent, or stored in --data
-  1    refused by the broker, or --data is in use or cannot be read or written, or the replica was lost, or writes were
-       given up that the broker did not take in time
+  1    refused by the broker, or --data is in use or cannot be read or written, or the replica trapped more than five
+       times in a minute, or writes were given up that the broker did not take in time
   2    wrong usage
   3    the broker cannot be reached
   6    another replica of the same name took the inbox
@@ -83,7 +87,7 @@ pub fn run(args: &NodeArgs) -> Result<()> {
     let config = replica::config(&values)?;
     let lease = replica::lease(&values)?;
     logging::start(&values, LevelFilter::INFO);
-    let runtime = replica::runtime(&values, replica::limits(&config, INSTANCES))?;
+    let runtime = replica::runtime(&values, replica::limits(&values, INSTANCES))?;
     let mut options = replica::options(&values, config);
     options.config.name = values.text_given(&NAME).map(str::to_owned);
     options.config.region = values.text(&REGION).to_owned();
@@ -116,7 +120,7 @@ async fn node(
     values: &Values,
     json: bool,
     runtime: Runtime,
-    options: ReplicaOptions,
+    mut options: ReplicaOptions,
     behind: tokio::runtime::Handle,
     has_sender: bool,
 ) -> Result<()> {
@@ -126,15 +130,22 @@ async fn node(
     let sender = has_sender.then(|| Sender::start(options.confirm == Confirm::Local));
     let sender = sender.transpose().context("no threads to be had")?;
     let gate = Gate::of(&runtime);
-    let starting = behind.spawn(async move { Replica::start(&runtime, broker, SystemWorld, options).await });
-    let replica = tokio::select! {
+    let start = async |options: ReplicaOptions| {
+        let (runtime, broker) = (runtime.clone(), Arc::clone(&broker));
+        let starting = behind.spawn(async move { Replica::start(&runtime, broker, SystemWorld, options).await });
         // It is cancelled only with its runtime, and does not panic.
-        started = starting => started.context("the replica could not be started")?.map_err(replica::start_failure)?,
+        let replica = starting.await.context("the replica could not be started")?.map_err(replica::start_failure)?;
+        behind.spawn(life::follow(replica.clone(), |_| {}));
+        anyhow::Ok(replica)
+    };
+    let mut replica = tokio::select! {
+        started = start(options.clone()) => started?,
         () = end.first() => return Ok(()),
     };
-    behind.spawn(life::follow(replica.clone(), |_| {}));
     let cluster = values.text(&CLUSTER);
-    let name = replica.name();
+    let name = replica.name().to_owned();
+    // A fresh instance takes over the inbox.
+    options.config.name = Some(name.clone());
     let memory_only = replica::memory_only_notice(values).inspect(|notice| tracing::info!("{notice}")).is_some();
     if json {
         let pid = std::process::id();
@@ -152,11 +163,24 @@ async fn node(
         async move || house.status().await.into_iter().collect()
     }));
     let connections = Connections::of(values);
-    let server = Server::new(house, replica::strangers(values, &listener)?, gate);
+    let server = Server::new(house.clone(), replica::strangers(values, &listener)?, gate);
     let serving = tokio::spawn(connection::serve(listener, server, connections, sender, over));
-    tokio::select! {
-        () = end.first() => {}
-        ended = replica.ended() => return Err(end_failure(name, ended)),
+    let mut restarts = Restarts::default();
+    loop {
+        tokio::select! {
+            () = end.first() => break,
+            ended = replica.ended() => match ended {
+                Ended::Lost(lost) if lost.cause != Cause::NotStarted && restarts.admit(Instant::now()) => {
+                    tracing::warn!(replica = name, "starting a fresh instance from peers and stored state");
+                }
+                ended => return Err(end_failure(&name, ended)),
+            },
+        }
+        replica = tokio::select! {
+            started = start(options.clone()) => started?,
+            () = end.first() => bail!("the replica {name} was lost, and a signal came before it had restarted"),
+        };
+        house.replace(replica.clone());
     }
 
     let kind = if replica::folder(values).is_some() { "folder" } else { "bucket" };

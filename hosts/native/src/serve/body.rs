@@ -28,6 +28,12 @@ impl From<Vec<u8>> for Body {
     }
 }
 
+impl From<Bytes> for Body {
+    fn from(bytes: Bytes) -> Self {
+        Self::Whole(Full::new(bytes))
+    }
+}
+
 impl From<String> for Body {
     fn from(text: String) -> Self {
         Self::Whole(Full::from(text))

@@ -17,14 +17,17 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::budget::Budget;
 use super::socket::Socket;
 use super::{House, Refusal, Sender, Server, files};
 use crate::settings::Values;
-use crate::settings::table::{CONNECTIONS, WATCHES};
+use crate::settings::table::{BUFFER_MIB, CONNECTIONS, WATCHES};
 
 /// The most bytes that a request's head may have: a key of 1 KiB takes 3 KiB in a path, and a context token up to 16
 /// writers.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
+/// The most bytes that a connection reads ahead, or queues for writing beyond one body.
+const BUFFER_BYTES_MAX: usize = 64 * 1024;
 /// The most headers.
 const HEADERS_MAX: usize = 64;
 /// How long a client may take to send a request's head; also how long a connection may stand idle.
@@ -41,12 +44,18 @@ pub struct Connections {
     pub served: usize,
     /// Those that wait for a change, and for whom nothing is to be done meanwhile.
     pub waiting: usize,
+    /// The memory for their large bodies and responses.
+    pub buffer_bytes: usize,
 }
 
 impl Connections {
     /// As the settings say.
     pub fn of(values: &Values) -> Self {
-        Self { served: values.number(&CONNECTIONS) as usize, waiting: values.number(&WATCHES) as usize }
+        Self {
+            served: values.number(&CONNECTIONS) as usize,
+            waiting: values.number(&WATCHES) as usize,
+            buffer_bytes: (values.number(&BUFFER_MIB) << 20) as usize,
+        }
     }
 }
 
@@ -56,6 +65,7 @@ pub struct Seat {
     place: Mutex<Option<OwnedSemaphorePermit>>,
     waiting: Arc<Semaphore>,
     over: watch::Receiver<bool>,
+    pub(super) budget: Arc<Budget>,
 }
 
 /// The place of a client that waits. Dropped, it leaves that, and has its connection count again.
@@ -106,6 +116,7 @@ pub async fn serve<H: House>(
     files::permit_all();
     let room = Arc::new(Semaphore::new(connections_max.served));
     let waiting = Arc::new(Semaphore::new(connections_max.waiting));
+    let budget = Budget::new(connections_max.buffer_bytes);
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -115,8 +126,8 @@ pub async fn serve<H: House>(
         };
         match accepted {
             Ok((stream, permit)) => {
-                let (room, waiting) = (Arc::clone(&room), Arc::clone(&waiting));
-                let seat = Seat { room, place: Mutex::new(Some(permit)), waiting, over: over.clone() };
+                let (room, waiting, budget) = (Arc::clone(&room), Arc::clone(&waiting), Arc::clone(&budget));
+                let seat = Seat { room, place: Mutex::new(Some(permit)), waiting, over: over.clone(), budget };
                 let (socket, server) = (Socket::new(stream, sender.clone()), server.clone());
                 connections.spawn(async move { serve_one(socket, &server, Arc::new(seat)).await });
             }
@@ -148,8 +159,9 @@ async fn serve_one<H: House>(socket: Socket, server: &Server<H>, seat: Arc<Seat>
         .header_read_timeout(HEAD_MAX)
         .max_header_size(HEAD_BYTES_MAX)
         .max_headers(HEADERS_MAX)
-        // Answers are small: to copy head and body together costs less than to have the system gather them.
-        .writev(false)
+        .max_buf_size(BUFFER_BYTES_MAX)
+        // Otherwise each connection would copy a large body, and keep the buffer.
+        .writev(true)
         .serve_connection(TokioIo::new(socket), service_fn(answer));
     let mut connection = pin!(connection);
     // How a connection ended is its peer's affair: it has been answered, or is gone.

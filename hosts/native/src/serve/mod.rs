@@ -3,6 +3,7 @@
 //! `request_id` tells requests apart in the logs, `waiting` holds answers back until there is something to say.
 
 mod body;
+mod budget;
 pub mod connection;
 mod files;
 mod page;

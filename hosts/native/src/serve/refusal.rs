@@ -11,6 +11,8 @@ pub enum Refusal {
     NoReplica(String),
     /// As many clients wait for changes as may.
     TooManyWait,
+    /// The budget for buffered bodies and responses is used up.
+    BuffersFull,
     /// The replica ended while it answered.
     InDoubt,
     /// The body is larger than the host takes.
@@ -50,6 +52,12 @@ impl Refusal {
                 StatusCode::SERVICE_UNAVAILABLE,
                 "too_many_waits",
                 "as many clients wait for changes as may (--watches): ask without waiting, or elsewhere".to_owned(),
+            ),
+            Self::BuffersFull => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "busy",
+                "the memory for request bodies and responses is used up (--buffer-mib); nothing was applied: try again"
+                    .to_owned(),
             ),
             Self::InDoubt => (
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -109,6 +117,10 @@ impl Refusal {
         match self {
             Self::NoReplica(_) | Self::TooManyWait => {
                 headers.insert(header::RETRY_AFTER, header::HeaderValue::from_static("1"));
+            }
+            Self::BuffersFull => {
+                headers.insert(header::RETRY_AFTER, header::HeaderValue::from_static("1"));
+                headers.insert(header::CONNECTION, header::HeaderValue::from_static("close"));
             }
             // What may have been applied is not to be repeated unseen.
             Self::InDoubt | Self::NoSuchPath | Self::BadWake | Self::ForeignOrigin(_) | Self::ForeignHost(_) => {}

@@ -2,7 +2,7 @@
 //!
 //! Sending is a quarter of the work of a request. Handing over each answer would cost as much, so they are handed over in batches.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{TrySendError, sync_channel};
@@ -93,6 +93,11 @@ impl Outgoing {
         state.unsent.extend_from_slice(bytes);
         state.connection.clone_from(cx.waker());
         Poll::Ready(Ok(bytes.len()))
+    }
+
+    /// Writes without the sender.
+    pub fn poll_write_vectored(&self, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut ready!(self.poll_emptied(cx))?.half).poll_write_vectored(cx, slices)
     }
 
     pub fn is_stuck(&self) -> bool {

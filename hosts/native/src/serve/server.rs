@@ -7,14 +7,15 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use dayfly_engine::{Gate, SystemWorld, Watched, World, contract};
-use dayfly_events::{TYPE, Waits};
+use dayfly_events::{TYPE, Waits, is_read};
 use dayfly_pages::Strangers;
-use http_body_util::{BodyExt, LengthLimitError, Limited};
+use http_body_util::BodyExt;
 use hyper::body::{Body as _, Bytes, Incoming};
 use hyper::http::request::Parts;
 use hyper::http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use tracing::{debug, info};
 
+use super::budget::{Charge, FREE_BYTES};
 use super::connection::Seat;
 use super::refusal::Refusal;
 use super::wake::{self, Woken};
@@ -150,7 +151,8 @@ async fn route<H: House>(
     if path == "/v1/wake" && parts.method != Method::POST {
         return Refusal::OnlyPost.into_response();
     }
-    let body = match read(body).await {
+    let mut charge = seat.budget.charge(0);
+    let body = match read(body, &mut charge).await {
         Ok(body) => body,
         Err(refusal) => return refusal.into_response(),
     };
@@ -167,11 +169,21 @@ async fn route<H: House>(
             .await
             .unwrap_or_else(Refusal::into_response);
     }
+    let only_reads = is_read(&request.method, &request.path);
     let answer = match waits.patience {
         Some(patience) => Box::pin(waiting::answer(house, name, request, patience, seat)).await,
         None => house.invoke(name, request).await,
     };
-    answer.map_or_else(Refusal::into_response, response_of)
+    drop(charge);
+    let respond = |mut answer: contract::Response| {
+        // A write has been applied by now, so its response is sent whatever it takes.
+        if only_reads && answer.body.len() > FREE_BYTES {
+            seat.budget.check()?;
+        }
+        let body = seat.budget.hold(std::mem::take(&mut answer.body));
+        Ok(response_of(answer).map(|_| Body::from(body)))
+    };
+    answer.and_then(respond).unwrap_or_else(Refusal::into_response)
 }
 
 /// Has the gate check a request, and gives when its token expires. The request goes on without its token, so that watches of the same
@@ -236,8 +248,8 @@ fn ready(readiness: Readiness) -> Response<Body> {
     }
 }
 
-/// Reads a body to its end, within its bounds of size and time.
-async fn read(body: Incoming) -> Result<Vec<u8>, Refusal> {
+/// Reads a body to its end, within its limits of size, time and memory.
+async fn read(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>, Refusal> {
     if body.is_end_stream() {
         return Ok(Vec::new());
     }
@@ -245,17 +257,25 @@ async fn read(body: Incoming) -> Result<Vec<u8>, Refusal> {
     if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
         return Err(Refusal::BodyTooLarge);
     }
-    let mut collecting = pin!(Limited::new(body, BODY_BYTES_MAX).collect());
+    let mut collecting = pin!(async {
+        let mut bytes = Vec::new();
+        while let Some(frame) = body.frame().await {
+            let data = frame.map_err(|_| Refusal::BodyBroken)?.into_data().unwrap_or_default();
+            if bytes.len() + data.len() > BODY_BYTES_MAX {
+                return Err(Refusal::BodyTooLarge);
+            }
+            // As it arrives: a client that only announces a large body takes nothing from others.
+            charge.grow_to(bytes.len() + data.len())?;
+            bytes.extend_from_slice(&data);
+        }
+        Ok(bytes)
+    });
     // Most bodies come with their head, and need no timer.
-    let collected = match poll_fn(|cx| Poll::Ready(collecting.as_mut().poll(cx))).await {
-        Poll::Ready(collected) => Ok(collected),
-        Poll::Pending => Box::pin(tokio::time::timeout(BODY_MAX, collecting)).await,
-    };
-    match collected {
-        Ok(Ok(collected)) => Ok(collected.to_bytes().to_vec()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(Refusal::BodyTooLarge),
-        Ok(Err(_)) => Err(Refusal::BodyBroken),
-        Err(_) => Err(Refusal::BodyTooSlow),
+    match poll_fn(|cx| Poll::Ready(collecting.as_mut().poll(cx))).await {
+        Poll::Ready(collected) => collected,
+        Poll::Pending => {
+            Box::pin(tokio::time::timeout(BODY_MAX, collecting)).await.map_err(|_| Refusal::BodyTooSlow)?
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! A client's socket. It gives up on a peer that does not read, and may leave small answers to a [`Sender`].
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -58,6 +58,28 @@ impl AsyncWrite for Socket {
         let sender = self.sender.as_ref().filter(|_| buf.len() <= DEFERRED_BYTES_MAX);
         let poll = self.outgoing.poll_write(cx, buf, sender);
         self.within_limit(cx, poll)
+    }
+
+    /// Copying a small head and body together costs less than having the system gather them.
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        if slices.iter().map(|slice| slice.len()).sum::<usize>() > DEFERRED_BYTES_MAX {
+            let poll = self.outgoing.poll_write_vectored(cx, slices);
+            return self.within_limit(cx, poll);
+        }
+        let (mut joined, mut length) = ([0; DEFERRED_BYTES_MAX], 0);
+        for slice in slices {
+            joined[length..][..slice.len()].copy_from_slice(slice);
+            length += slice.len();
+        }
+        self.poll_write(cx, &joined[..length])
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
     }
 
     /// Does not wait for the sender, only for what that could not send. hyper flushes whenever its task is woken.

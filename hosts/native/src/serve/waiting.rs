@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use dayfly_engine::Watched;
 use dayfly_engine::contract::{self, Request};
-use dayfly_events::{COMMENT, COMMENT_EVERY, RETRY, Waits, is_not_yet, is_read, news};
+use dayfly_events::{COMMENT, COMMENT_EVERY, EVENT_END, RETRY, Waits, is_not_yet, is_read, start_of_news};
 use hyper::body::Bytes;
 use hyper::http::{HeaderName, HeaderValue, Response, header};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::budget::{Budget, FREE_BYTES};
 use super::connection::Seat;
 use super::server::response_of;
 use super::{Body, House, Refusal};
@@ -58,6 +59,10 @@ pub async fn answer<H: House>(
         };
         while let Some(news) = next(&mut watched, until, seat).await {
             if !is_not_yet(news.status, &news.body) {
+                if is_read && news.body.len() > FREE_BYTES {
+                    // Each of the clients that wait gets a copy.
+                    seat.budget.check()?;
+                }
                 answer = if is_read { (*news).clone() } else { house.invoke(name, request.clone()).await? };
                 if !is_not_yet(answer.status, &answer.body) {
                     return Ok(answer);
@@ -117,8 +122,11 @@ pub async fn stream<H: House>(
     }
     // One event waits for a slow client; what comes meanwhile is left out, but for the last.
     let (events, body) = mpsc::channel(1);
-    let stream =
-        Stream { house: house.clone(), name: name.map(str::to_owned), request, events, last: waits.last_event };
+    let (name, budget) = (name.map(str::to_owned), Arc::clone(&seat.budget));
+    let mut stream = Stream { house: house.clone(), name, request, events, last: waits.last_event, budget, held: None };
+    if let Some((first, _)) = &begun {
+        stream.hold(first)?;
+    }
     let said = begun.as_ref().map(|(first, _)| first.headers.clone()).unwrap_or_default();
     let seat = Arc::clone(seat);
     tokio::spawn(async move {
@@ -155,9 +163,19 @@ struct Stream<H> {
     events: mpsc::Sender<Bytes>,
     /// The id of the event that it had last.
     last: Option<String>,
+    budget: Arc<Budget>,
+    /// The body of the latest response, if it is large. The replica keeps that for the watch, so it
+    /// stays charged.
+    held: Option<Bytes>,
 }
 
 impl<H: House> Stream<H> {
+    fn hold(&mut self, response: &Arc<contract::Response>) -> Result<(), Refusal> {
+        self.held = None;
+        self.held = (response.body.len() > FREE_BYTES).then(|| self.budget.share(response)).transpose()?;
+        Ok(())
+    }
+
     /// Sends events until the client is gone, or nobody can answer.
     async fn run(mut self, begun: Option<(Arc<contract::Response>, Watched)>) {
         if self.events.send(Bytes::from_static(RETRY)).await.is_err() {
@@ -193,12 +211,24 @@ impl<H: House> Stream<H> {
     }
 
     /// Sends an answer that the client does not have; whether the stream goes on.
-    async fn tell(&mut self, answer: &contract::Response) -> bool {
-        match news(answer.status, &answer.headers, &answer.body, &mut self.last) {
-            Some(event) => self.events.send(Bytes::from(event)).await.is_ok(),
-            // Its client connects again, and hears why: its view was deleted, say.
-            None => !is_refused(answer),
+    async fn tell(&mut self, answer: &Arc<contract::Response>) -> bool {
+        if self.hold(answer).is_err() {
+            return false;
         }
+        let Some(start) = start_of_news(answer.status, &answer.headers, &mut self.last) else {
+            // Its client connects again, and hears why: its view was deleted, say.
+            return !is_refused(answer);
+        };
+        let parts = match self.held.clone() {
+            Some(body) => vec![start.into(), body, Bytes::from_static(EVENT_END)],
+            None => vec![[&start, &answer.body, EVENT_END].concat().into()],
+        };
+        for part in parts {
+            if self.events.send(part).await.is_err() {
+                return false;
+            }
+        }
+        true
     }
 
     /// The replica froze or ended.

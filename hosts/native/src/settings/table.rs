@@ -119,6 +119,9 @@ settings! {
         WATCHES: "watches" "N", Kind::Number(0, 65_536), Default::Is("10000"), REPLICAS;
             "How many clients may wait for a change or follow a stream of them, beside --connections: 0 to 65,536. More \
              get 503 too_many_waits";
+        BUFFER_MIB: "buffer-mib" "MIB", Kind::Number(4, 65_536), Default::Is("128"), REPLICAS;
+            "How much memory the large request bodies and responses of all clients may take, in MiB: 4 to 65,536. \
+             Beyond it, requests get 503 busy";
         QUEUE: "queue" "N", Kind::Number(0, 65_536), Default::Is("1024"), REPLICAS;
             "How many requests may wait for a replica: 0 to 65,536. More get 503 no_replica at once. (`node` answers \
              many at a time: there it is how many may be under way)";
@@ -163,8 +166,14 @@ settings! {
             "How long that one gathers, in milliseconds: 1 to 60,000. Longer saves messages and delays the others' \
              sight of writes, not their confirmation";
         STORE_MIB: "store-mib" "MIB", Kind::Number(1, 1_024), Default::Is("64"), LOGGED;
-            "At which size of a replica's store writes are refused with 507, in MiB: 1 to 1,024. A replica may use \
-             four times as much memory, of which its views take one";
+            "At which size of a replica's store writes are refused with 507, in MiB: 1 to 1,024. Views and \
+             idempotency keys may each take as much again, and requests for very large keys briefly more";
+        IDEMPOTENCY_SECONDS: "idempotency-seconds" "SECONDS", Kind::Number(60, 604_800), Default::Is("86400"), REPLICAS;
+            "How long an idempotency key that a caller has chosen is kept, in seconds: 60 to 604,800. The same in the \
+             whole cluster";
+        IDEMPOTENCY_MIB: "idempotency-mib" "MIB", Kind::Number(1, 1_024), Default::Told("as much as --store-mib"), REPLICAS;
+            "How much memory such keys may take in addition to the store, in MiB: 1 to 1,024. Beyond it, writes with \
+             such a key get 507. The same in the whole cluster";
         INBOX_MIB: "inbox-mib" "MIB", Kind::Number(1, 1_024), Default::Is("16"), REPLICAS;
             "How much a replica's inbox holds on the broker, in MiB: 1 to 1,024. At it the oldest messages are \
              dropped, and repair heals that. The same in the whole cluster";

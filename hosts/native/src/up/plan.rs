@@ -78,7 +78,7 @@ impl Plan {
         };
         let broker = Brokerage::of(values);
         Ok(Self {
-            limits: replica::limits(&config, (replicas_max + replicas_max / 2 + INSTANCES_SPARE) as u32),
+            limits: replica::limits(values, (replicas_max + replicas_max / 2 + INSTANCES_SPARE) as u32),
             settings: Settings {
                 options: ReplicaOptions {
                     lease,

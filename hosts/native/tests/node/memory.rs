@@ -41,3 +41,57 @@ fn a_node_gives_back_the_memory_of_what_was_deleted() {
     let counted = process.send("POST", VISITS, &json!({ "increment": 2 }));
     assert_eq!((counted.status, counted.json()["value"].as_u64()), (200, Some(3)));
 }
+
+#[test]
+fn a_node_whose_instance_runs_out_of_memory_starts_a_fresh_one() {
+    let cluster = fresh_cluster("trap");
+    let _cleanup = Cleanup(cluster.clone());
+    // What peers write is always taken in, so a larger store elsewhere exhausts this instance.
+    let (small, large) = (node(&cluster, "a", &["--store-mib", "1"]), node(&cluster, "b", &["--store-mib", "128"]));
+    for process in [&small, &large] {
+        wait_for(|| process.get("/readyz").status == 200, || process.get("/readyz").text());
+    }
+    assert_eq!(small.send("POST", VISITS, &json!({ "increment": 1 })).status, 200);
+    let has_trapped = || small.log().contains("starting a fresh instance");
+    let path = |number| format!("/v1/data/lwwregister/{number}");
+    let write = |number: &usize| large.send("POST", &path(*number), &json!({ "set": "x".repeat(60_000) })).status;
+    let count = (0..1_500).take_while(|number| !has_trapped() && write(number) == 200).count();
+    wait_for(has_trapped, || small.log());
+    let deletions: Vec<_> =
+        (0..count).map(|number| json!({ "type": "lwwregister", "key": number.to_string(), "delete": true })).collect();
+    assert_eq!(large.send("POST", "/v1/batch", &json!(deletions)).status, 200);
+    wait_for(|| small.get(VISITS).json()["value"] == 1 && small.get("/readyz").status == 200, || small.log());
+    let metrics = small.get("/metrics").text();
+    let restarts = metrics.lines().find_map(|line| line.strip_prefix("dayfly_instance_restarts_total{replica=\"a\"} "));
+    assert!(restarts.is_some_and(|count| count != "0"), "{metrics}");
+}
+
+#[test]
+fn unfinished_bodies_beyond_the_budget_get_503_while_small_requests_are_served() {
+    let cluster = fresh_cluster("buffers");
+    let _cleanup = Cleanup(cluster.clone());
+    let process = node(&cluster, "a", &["--buffer-mib", "4"]);
+    wait_for(|| process.get("/readyz").status == 200, || process.get("/readyz").text());
+    let (path, large) = ("/v1/data/lwwregister/large", json!({ "set": "x".repeat(20_000) }));
+    assert_eq!(process.send("POST", path, &large).status, 200);
+    let unfinished = |_| {
+        let mut connection = process.connect();
+        connection.write(b"POST /v1/batch HTTP/1.1\r\nhost: localhost\r\ncontent-length: 2000000\r\n\r\n");
+        connection.write(&vec![b' '; 1 << 20]);
+        connection
+    };
+    let connections: Vec<_> = (0..4).map(unfinished).collect();
+    wait_for(|| process.get(path).code() == "busy", || "the large value is still served".to_owned());
+    assert_eq!(process.send("POST", VISITS, &json!({ "increment": 1 })).status, 200);
+    drop(connections);
+    wait_for(|| process.get(path).status == 200, || process.get(path).text());
+}
+
+#[test]
+fn the_budget_for_idempotency_keys_is_a_setting() {
+    let cluster = fresh_cluster("key-budget");
+    let _cleanup = Cleanup(cluster.clone());
+    let process = node(&cluster, "a", &["--idempotency-mib", "3", "--idempotency-seconds", "60"]);
+    let usage = process.get("/v1/status").json()["usage"].clone();
+    assert_eq!((&usage["limit"], &usage["caller_keys_limit"]), (&json!(64 << 20), &json!(3 << 20)));
+}

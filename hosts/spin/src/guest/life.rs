@@ -14,7 +14,7 @@ use spin_sdk::wit_bindgen::spawn;
 
 use super::answer::{Answer, refusal};
 use super::bindings::dayfly::replica::lifecycle::{self, Config};
-use super::bindings::dayfly::replica::{access, calls, checkpoint, folding, journal};
+use super::bindings::dayfly::replica::{access, calls, checkpoint, folding, idempotency, journal};
 use super::clock::{now, now_ms, pause, random};
 use super::drive::driver;
 use super::host::{Host, Replica, State};
@@ -33,7 +33,7 @@ const SEND_MAX: Duration = Duration::from_secs(5);
 const TRIGGERS_MAX_MS: u64 = 30_000;
 
 /// The variables of the application.
-const VARIABLES: [&str; 28] = [
+const VARIABLES: [&str; 30] = [
     "broker",
     "broker_ca",
     "token_keys",
@@ -49,6 +49,8 @@ const VARIABLES: [&str; 28] = [
     "repair_kib",
     "burst_ms",
     "store_mib",
+    "idempotency_seconds",
+    "idempotency_mib",
     "combine_above",
     "combine_ms",
     "log_mib",
@@ -172,6 +174,8 @@ impl Host {
         if replica.settings.hold_folding {
             folding::hold();
         }
+        let (window_ms, budget_bytes) = (replica.settings.idempotency_ms, replica.settings.idempotency_bytes);
+        idempotency::set_limits(window_ms, Some(budget_bytes)).map_err(|reason| no_replica(&reason))?;
         let begun = lifecycle::start(&config).map_err(|reason| no_replica(&reason))?;
         self.take(begun.effects);
         self.take_in(loaded);

@@ -1,0 +1,88 @@
+//! `dayfly usage`: the keys and prefixes that take the most memory.
+
+use std::io::{self, Write};
+
+use clap::Args;
+use serde::Deserialize;
+
+use super::arguments::AskArgs;
+use super::server::Server;
+use super::table::Table;
+use super::{Failure, path, text};
+
+const USAGE_HELP: &str = "\
+A prefix ends at the first / or : after --prefix. Sizes are estimates of the memory in the store,
+and include expired values that are not freed yet. `dayfly status` shows how full the store is.
+
+Examples:
+  dayfly usage
+  dayfly usage --prefix user/ --limit 5 --json
+
+Exit codes: 0 done, 1 rejected, 2 wrong usage, 3 not reachable";
+
+/// List the largest keys and prefixes
+#[derive(Debug, Args)]
+#[command(after_help = USAGE_HELP)]
+pub struct UsageArgs {
+    /// Only keys that begin with this
+    #[arg(long, value_name = "TEXT")]
+    prefix: Option<String>,
+
+    /// How many keys, and how many prefixes: 1 to 1,000
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    limit: u64,
+
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+
+    #[command(flatten)]
+    ask: AskArgs,
+}
+
+#[derive(Deserialize)]
+struct Usage {
+    keys: Vec<KeyUsage>,
+    prefixes: Vec<PrefixUsage>,
+}
+
+#[derive(Deserialize)]
+struct KeyUsage {
+    key: String,
+    #[serde(rename = "type")]
+    data_type: String,
+    bytes: u64,
+}
+
+#[derive(Deserialize)]
+struct PrefixUsage {
+    prefix: String,
+    keys: u64,
+    bytes: u64,
+}
+
+/// Runs `dayfly usage`.
+pub fn usage(args: &UsageArgs) -> anyhow::Result<()> {
+    let query = [("prefix", args.prefix.clone()), ("limit", Some(args.limit.to_string()))];
+    let server = Server::new(&args.ask.cluster)?;
+    let response = server.read(&path::with_query("/v1/usage", &query), args.ask.after.as_deref())?;
+    let body = response.text()?;
+    let foreign = |_| Failure::Foreign(format!("HTTP status {}, and no list of keys", response.status));
+    let usage: Usage = serde_json::from_str(body).map_err(foreign)?;
+    let mut out = io::stdout().lock();
+    if args.json {
+        writeln!(out, "{body}")?;
+    } else {
+        let mut keys = Table::titled(["BYTES", "TYPE", "KEY"]);
+        for KeyUsage { key, data_type, bytes } in &usage.keys {
+            keys.push([bytes.to_string(), text::printable(data_type), text::printable(key)]);
+        }
+        let mut prefixes = Table::titled(["BYTES", "KEYS", "PREFIX"]);
+        for PrefixUsage { prefix, keys, bytes } in &usage.prefixes {
+            prefixes.push([bytes.to_string(), keys.to_string(), text::printable(prefix)]);
+        }
+        write!(out, "{keys}\n{prefixes}")?;
+    }
+    response.note_incomplete();
+    Ok(())
+}

@@ -1,0 +1,55 @@
+//! Warnings for the log when a replica's memory limits come near.
+
+use std::collections::BTreeSet;
+
+use crate::metrics::Usage;
+
+const WARN_PERCENT: u64 = 80;
+/// Below this a warning ends, so that a store near the mark does not repeat it.
+const CLEAR_PERCENT: u64 = 70;
+
+/// The limits that have been warned about, by their settings.
+#[derive(Default)]
+pub struct Fullness(BTreeSet<&'static str>);
+
+impl Fullness {
+    /// Takes the usage of this process's replicas, and returns the new warnings.
+    pub fn note(&mut self, usages: &[Usage]) -> Vec<String> {
+        type Measure = fn(&Usage) -> (u64, u64);
+        let limits: [(&str, &str, Measure); 2] = [
+            ("the store", "--store-mib", |it| (it.data + it.sequenced_keys + it.writers, it.limit)),
+            ("the budget for idempotency keys", "--idempotency-mib", |it| (it.caller_keys, it.caller_keys_limit)),
+        ];
+        let mut warnings = Vec::new();
+        for (what, setting, measure) in limits {
+            let percent = usages.iter().map(measure).map(|(used, limit)| 100 * used / limit.max(1)).max();
+            match percent {
+                Some(percent @ WARN_PERCENT..) if self.0.insert(setting) => warnings.push(format!(
+                    "{what} is {percent} % full, and writes will get 507 at {setting}; see `dayfly status` and \
+                     `dayfly usage`"
+                )),
+                Some(..CLEAR_PERCENT) => drop(self.0.remove(setting)),
+                _ => {}
+            }
+        }
+        warnings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_limit_is_warned_about_once_until_usage_has_fallen() {
+        let mut fullness = Fullness::default();
+        let mut note = |data, caller_keys| {
+            fullness.note(&[Usage { data, caller_keys, limit: 100, caller_keys_limit: 100, ..Usage::default() }])
+        };
+        assert!(note(79, 79).is_empty());
+        assert!(matches!(&note(80, 0)[..], [warning] if warning.starts_with("the store is 80 % full")));
+        assert!(note(75, 0).is_empty() && note(90, 0).is_empty());
+        assert!(matches!(&note(60, 95)[..], [warning] if warning.contains("--idempotency-mib")));
+        assert_eq!(note(85, 95).len(), 1);
+    }
+}

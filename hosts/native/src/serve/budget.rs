@@ -1,0 +1,176 @@
+//! The memory budget for request bodies and responses that are buffered for clients.
+//!
+//! Small ones are free, since the number of connections bounds them. A charge succeeds while any of
+//! the budget is left, so a response that is larger than the whole budget can still be read.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use dayfly_engine::contract::Response;
+use hyper::body::Bytes;
+
+use super::Refusal;
+
+/// A body up to this size is not charged.
+pub const FREE_BYTES: usize = 16 * 1024;
+
+pub struct Budget {
+    limit: usize,
+    used: AtomicUsize,
+    /// The watched responses that are charged, by their address.
+    shared: Mutex<HashMap<usize, Weak<SharedResponse>>>,
+}
+
+/// A part of the budget, which is returned when this is dropped.
+pub struct Charge {
+    budget: Arc<Budget>,
+    bytes: usize,
+}
+
+/// A response that many watchers get. It is charged once, while any of them holds it.
+pub struct SharedResponse {
+    response: Arc<Response>,
+    charge: Charge,
+}
+
+struct ChargedBody {
+    body: Vec<u8>,
+    _charge: Charge,
+}
+
+struct SharedBody(Arc<SharedResponse>);
+
+impl Budget {
+    pub fn new(limit: usize) -> Arc<Self> {
+        Arc::new(Self { limit, used: AtomicUsize::new(0), shared: Mutex::default() })
+    }
+
+    /// Fails if nothing is left.
+    pub fn check(&self) -> Result<(), Refusal> {
+        if self.used.load(Ordering::Relaxed) < self.limit { Ok(()) } else { Err(Refusal::BuffersFull) }
+    }
+
+    /// Charges these bytes even if nothing is left.
+    pub fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
+        self.used.fetch_add(bytes, Ordering::Relaxed);
+        Charge { budget: Arc::clone(self), bytes }
+    }
+
+    /// Keeps a body charged until it has been sent.
+    pub fn hold(self: &Arc<Self>, body: Vec<u8>) -> Bytes {
+        if body.len() <= FREE_BYTES {
+            return body.into();
+        }
+        Bytes::from_owner(ChargedBody { _charge: self.charge(body.len()), body })
+    }
+
+    /// The body of a watched response, without a copy.
+    pub fn share(self: &Arc<Self>, response: &Arc<Response>) -> Result<Bytes, Refusal> {
+        let mut all = self.lock();
+        let shared = match all.get(&address(response)).and_then(Weak::upgrade) {
+            Some(shared) => shared,
+            None => {
+                self.check()?;
+                let charge = self.charge(response.body.len());
+                let shared = Arc::new(SharedResponse { response: Arc::clone(response), charge });
+                all.insert(address(response), Arc::downgrade(&shared));
+                shared
+            }
+        };
+        Ok(Bytes::from_owner(SharedBody(shared)))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<usize, Weak<SharedResponse>>> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn address(response: &Arc<Response>) -> usize {
+    Arc::as_ptr(response).addr()
+}
+
+impl Charge {
+    /// Raises the charge to this size. Fails if nothing is left of the budget.
+    pub fn grow_to(&mut self, bytes: usize) -> Result<(), Refusal> {
+        if bytes > self.bytes.max(FREE_BYTES) {
+            self.budget.check()?;
+            self.budget.used.fetch_add(bytes - self.bytes, Ordering::Relaxed);
+            self.bytes = bytes;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.budget.used.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+impl Drop for SharedResponse {
+    fn drop(&mut self) {
+        let (mut all, address) = (self.charge.budget.lock(), address(&self.response));
+        // Another watcher may have shared the same response again meanwhile.
+        if all.get(&address).is_some_and(|shared| shared.strong_count() == 0) {
+            all.remove(&address);
+        }
+    }
+}
+
+impl AsRef<[u8]> for ChargedBody {
+    fn as_ref(&self) -> &[u8] {
+        &self.body
+    }
+}
+
+impl AsRef<[u8]> for SharedBody {
+    fn as_ref(&self) -> &[u8] {
+        &self.0.response.body
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dayfly_engine::contract::Effects;
+
+    use super::*;
+
+    const LARGE: usize = 2 * FREE_BYTES;
+
+    fn response() -> Arc<Response> {
+        let effects = Effects {
+            frames: Vec::new(),
+            next_tick: None,
+            serve_anyone: false,
+            quiet: false,
+            started_anew: false,
+            replay: false,
+            done_with: 0,
+        };
+        Arc::new(Response { status: 200, headers: Vec::new(), body: vec![b'1'; LARGE], after: None, effects })
+    }
+
+    #[test]
+    fn watchers_of_one_response_share_its_bytes_and_its_charge() {
+        let (budget, first, second) = (Budget::new(LARGE), response(), response());
+        let bodies: Vec<Bytes> = (0..100).map(|_| budget.share(&first).unwrap()).collect();
+        assert!(bodies.iter().all(|body| body.as_ptr() == first.body.as_ptr()));
+        assert_eq!(budget.share(&second), Err(Refusal::BuffersFull));
+        drop(bodies);
+        assert!(budget.lock().is_empty());
+        assert!(budget.share(&second).is_ok());
+    }
+
+    #[test]
+    fn only_large_bodies_are_rejected_while_the_budget_is_used_up() {
+        let budget = Budget::new(LARGE);
+        let (held, mut charge) = (budget.hold(vec![0; 3 * LARGE]), budget.charge(0));
+        assert_eq!(charge.grow_to(FREE_BYTES), Ok(()));
+        assert_eq!(charge.grow_to(FREE_BYTES + 1), Err(Refusal::BuffersFull));
+        drop(held);
+        assert_eq!(charge.grow_to(LARGE), Ok(()));
+        drop(charge);
+        assert_eq!(budget.used.load(Ordering::Relaxed), 0);
+    }
+}
