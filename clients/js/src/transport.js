@@ -1,5 +1,6 @@
 import { DayflyError, errorOf } from "./error.js";
 import { parse, stringify } from "./json.js";
+import { KeySource, SEQUENCED } from "./keys.js";
 import { LossDetector, probe } from "./loss.js";
 import { Session } from "./session.js";
 import { aborted, sleep, within } from "./time.js";
@@ -23,6 +24,7 @@ export class Transport {
   #urls;
   #options;
   #losses;
+  #keys = new KeySource();
   /** A client stays with a replica until it fails, since that one has its writes already. */
   #current = 0;
 
@@ -46,9 +48,13 @@ export class Transport {
   /** `request` has `path`, and may have `method`, `body`, `headers`, `prefer`, `write`, `stream`, `until`, `admin`. */
   async send(request, options) {
     const body = request.body === undefined ? undefined : stringify(request.body);
-    const call = { ...request, body, headers: this.#headers(request, options), inDoubt: false };
+    const wantsKey = request.write && (options.idempotencyKey ?? null) === null && this.#options.idempotency !== false;
+    const own = wantsKey ? this.#keys.take() : undefined;
+    const call = { ...request, body, headers: this.#headers(request, options, own?.key), inDoubt: false };
     try {
-      return await this.#retry(call, options);
+      const response = await this.#retry(call, options);
+      if (!call.headers.has("dayfly-retry")) own?.release();
+      return response;
     } catch (cause) {
       if (cause instanceof DayflyError) throw explain(cause, call);
       // For example an exception of `onRetry`. The caller must still learn that the write was sent.
@@ -106,6 +112,7 @@ export class Transport {
       this.leave(index);
       index = (index + 1) % this.#urls.length;
       if (inDoubt && !headers.has("idempotency-key")) break;
+      if (inDoubt) markRetry(headers);
       const waiting = request.until && error.code === "not_yet";
       if (!waiting) onRetry?.(error);
       const rounds = tries / this.#urls.length;
@@ -139,7 +146,7 @@ export class Transport {
     return token;
   }
 
-  #headers(request, options) {
+  #headers(request, options, /** @type {string | false} */ ownKey = false) {
     const headers = new Headers(this.#options.headers ?? {});
     const set = (name, value) => value && headers.set(name, value);
     for (const [name, value] of Object.entries(request.headers ?? {})) set(name, value);
@@ -148,11 +155,13 @@ export class Transport {
     if ("observed" in options && !(options.observed && typeof options.observed === "string")) {
       throw new TypeError("observed must be the string that a read gave; leave it out to remove regardless");
     }
-    const key = options.idempotencyKey ?? (this.#options.idempotency !== false && randomKey());
+    const key = options.idempotencyKey ?? ownKey;
     if (key !== false && !(typeof key === "string" && /^(?! )[ -~]{0,254}[!-~]$/.test(key))) {
       throw new TypeError("idempotencyKey must be false, or 1 to 255 ASCII characters without spaces at the ends");
     }
     set("idempotency-key", key);
+    // The caller repeats a write with the key from its error.
+    if (!ownKey) markRetry(headers);
     set("dayfly-observed", options.observed);
     return headers;
   }
@@ -271,7 +280,7 @@ function backoffMs(rounds) {
   return Math.min(BACKOFF_MAX_MS, BACKOFF_FIRST_MS * 2 ** (rounds - 1)) * (0.5 + Math.random() / 2);
 }
 
-/** Pages served by plain HTTP have no `crypto.randomUUID`. */
-function randomKey() {
-  return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
+/** Has replicas keep a sequenced key for their whole window, and not just for minutes. */
+function markRetry(/** @type {Headers} */ headers) {
+  if (headers.get("idempotency-key")?.startsWith(SEQUENCED)) headers.set("dayfly-retry", "true");
 }

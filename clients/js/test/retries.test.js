@@ -39,6 +39,18 @@ for (const [name, options, answers, keys, outcome] of [
   });
 }
 
+test("a client id is used again only after a write that needed no retry", async () => {
+  const { sent, counter } = scripted([ok(), LOST, ok(), ok(), ok(), ok()]);
+  await counter.increment();
+  await counter.increment();
+  await Promise.all([counter.increment(), counter.increment()]);
+  await counter.increment(1, { idempotencyKey: sent[1]["idempotency-key"] });
+  const keys = sent.map((headers) => headers["idempotency-key"].split(":"));
+  const ids = [...new Set(keys.map(([, id]) => id))];
+  const attempts = keys.map(([, id, number], at) => `${ids.indexOf(id)}:${number}${sent[at]["dayfly-retry"] ? "r" : ""}`);
+  assert.deepEqual(attempts, ["0:1", "0:2", "0:2r", "1:1", "2:1", "0:2r"]);
+});
+
 test("a replica that is being filled is passed over", async () => {
   const answers = () => [refusal(404, "no_such_key", { "dayfly-complete": "false" }), ok()];
   assert.equal(await scripted(answers()).counter.get(), 1);
@@ -60,7 +72,7 @@ test("a token of a later version goes to the server to be joined", async () => {
 test("the deadline ends a call whose fetch or token never comes", async () => {
   const never = () => new Promise(() => {});
   const write = (options) => scripted([], { deadlineMs: 50, ...options }).counter.increment();
-  await assert.rejects(write({ fetch: never }), { code: "timeout", outcome: "unknown", idempotencyKey: /^\w{32}$/ });
+  await assert.rejects(write({ fetch: never }), { code: "timeout", outcome: "unknown", idempotencyKey: /^dayfly-seq:\w{24}:1$/ });
   await assert.rejects(write({ token: never }), { code: "no_token", outcome: "refused" });
 });
 
@@ -80,7 +92,7 @@ test("an exception after a write was sent leaves its outcome unknown", async () 
   const onRetry = () => {
     throw new RangeError("a bug in a callback");
   };
-  const unknown = { code: "client_error", outcome: "unknown", idempotencyKey: /^\w{32}$/ };
+  const unknown = { code: "client_error", outcome: "unknown", idempotencyKey: /^dayfly-seq:\w{24}:1$/ };
   await assert.rejects(scripted([LOST], { onRetry }).counter.increment(), unknown);
   await assert.rejects(scripted([ok({ "dayfly-context": "not a token" })]).counter.increment(), unknown);
   await assert.rejects(scripted([refusal(503, "busy")], { onRetry }).counter.increment(), RangeError);

@@ -51,6 +51,17 @@ def test_a_key_lasts_for_the_retries_of_one_write() -> None:
     assert script.hosts() == "abb"
 
 
+def test_a_client_id_is_used_again_only_after_a_write_that_needed_no_retry() -> None:
+    script = Script(ok(), Response(502), ok(), ok(), ok())
+    for _ in range(3):
+        script.counter.increment()
+    script.counter.increment(idempotency_key=script.sent("idempotency-key")[1])
+    _, ids, numbers = zip(*(str(key).split(":") for key in script.sent("idempotency-key")), strict=True)
+    assert [client_id == ids[0] for client_id in ids] == [True, True, True, False, True]
+    assert numbers == ("1", "2", "2", "1", "2")
+    assert script.sent("dayfly-retry") == [None, None, "true", None, "true"]
+
+
 @pytest.mark.parametrize(
     "doubt", [error(503, "no_replica"), error(503, "unconfirmed"), Response(504), Response(200, json={})]
 )

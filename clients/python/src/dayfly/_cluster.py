@@ -11,6 +11,7 @@ from typing import Any, TypedDict
 import httpx
 
 from ._drivers import Acquire, Open, Plan, Receive, Resolve
+from ._keys import KeySource
 
 EVENTS = "text/event-stream"
 Token = str | Callable[[], str | Awaitable[str]] | None
@@ -82,6 +83,7 @@ class Cluster:
     loss_timeout: float | None = 20
     # The index of the URL that new calls try first.
     preferred: int = field(default=0, init=False)
+    keys: KeySource = field(default_factory=KeySource, init=False, repr=False)
 
     def __post_init__(self) -> None:
         self.urls = [_base_url(url) for url in ([self.urls] if isinstance(self.urls, str) else self.urls)]

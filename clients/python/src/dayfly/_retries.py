@@ -3,7 +3,6 @@
 import itertools
 import random
 import time
-import uuid
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -13,11 +12,13 @@ from ._cluster import CONNECTION_ERRORS, EVENTS, Answer, Cluster, Failure, Reque
 from ._drivers import Emit, Plan, Receive, Sleep, StreamPlan, T
 from ._errors import DayflyError, NotReached, OutcomeUnknown, Refused, SessionAhead, SessionLost, Unavailable
 from ._events import EventParser
+from ._keys import SEQUENCED
 from ._loss import Finding, LossDetector
 from ._session import Session, decode
 from ._values import Reading, RequestOptions, to_json
 
 _KEY = "idempotency-key"
+_RETRY = "dayfly-retry"
 # A long wait is cut into requests of this length, so that a frozen replica is noticed.
 _POLL_SECONDS = 10
 # How long a replica may wait for the session's writes before the client checks for a loss.
@@ -43,9 +44,13 @@ class Requester:
             if not isinstance(context, str):
                 raise ValueError("observed takes a result of read() that has a context; nothing was removed")
             request.headers["dayfly-observed"] = context
-        key = options.get("idempotency_key", uuid.uuid4().hex if self.cluster.idempotency else None)
+        own = self.cluster.keys.take() if self.cluster.idempotency and "idempotency_key" not in options else None
+        key = own.text if own else options.get("idempotency_key")
         if key is not None:
             request.headers[_KEY] = key
+        if not own:
+            # The caller may be repeating a write with the key from its error.
+            _mark_retry(request)
         try:
             # A caller with a key of its own may repeat the call, so that key must not be dropped.
             answer = yield from self._send_write(request, may_drop_key="idempotency_key" not in options)
@@ -55,6 +60,8 @@ class Requester:
             if request.in_doubt and not isinstance(error, OutcomeUnknown):
                 raise _unknown(request, repr(error)) from error
             raise
+        if own and _RETRY not in request.headers:
+            self.cluster.keys.release(own)
         return answer
 
     def _send_write(self, request: Request, may_drop_key: bool) -> Plan[Answer]:
@@ -118,6 +125,8 @@ class Requester:
                     cluster.leave(index)
                 failures = {url: outcome}
                 break
+            if request.in_doubt:
+                _mark_retry(request)
             if after and outcome.code == "not_yet":
                 found = yield from self.losses.check(self.session, after, index, check_end)
                 if found is Finding.LOST:
@@ -161,6 +170,12 @@ class Requester:
             return wait, wait + self.cluster.timeout
         limit = min(left, self.cluster.timeout)
         return int(limit / 2), limit
+
+
+def _mark_retry(request: Request) -> None:
+    """Has replicas keep a sequenced key for their whole window, and not just for minutes."""
+    if request.headers.get(_KEY, "").startswith(SEQUENCED):
+        request.headers[_RETRY] = "true"
 
 
 def _waiting(request: Request, after: str, wait: int) -> dict[str, str]:

@@ -1,0 +1,46 @@
+"""Sequenced idempotency keys: a client id and a number.
+
+A replica keeps only the last key of each id. So each write that is under way has an id of its own,
+which the next write uses again.
+"""
+
+import os
+import secrets
+import time
+from collections import deque
+from contextlib import suppress
+from typing import NamedTuple
+
+SEQUENCED = "dayfly-seq:"
+# An id that was idle for longer is dropped, in case the process was restored from a snapshot.
+_IDLE_MAX_SECONDS = 10
+
+
+class Key(NamedTuple):
+    client_id: str
+    number: int
+    # A child process must not continue the ids of its parent.
+    process: int
+
+    @property
+    def text(self) -> str:
+        return f"{SEQUENCED}{self.client_id}:{self.number}"
+
+
+class KeySource:
+    """Safe across threads without a lock, since `pop` and `append` of a deque are atomic."""
+
+    def __init__(self) -> None:
+        self._idle: deque[tuple[Key, float]] = deque()
+
+    def take(self) -> Key:
+        with suppress(IndexError):
+            last, released_at = self._idle.pop()
+            if last.process == os.getpid() and abs(time.time() - released_at) <= _IDLE_MAX_SECONDS:
+                return last._replace(number=last.number + 1)
+            self._idle.clear()
+        return Key(secrets.token_hex(12), 1, os.getpid())
+
+    def release(self, key: Key) -> None:
+        """Frees the id of a write that has succeeded without a repeated attempt."""
+        self._idle.append((key, time.time()))
