@@ -40,8 +40,12 @@ struct Operation {
 }
 
 /// Every other request has a sequenced key, as client libraries send them.
+fn is_sequenced(request: usize) -> bool {
+    request % 2 == 1
+}
+
 fn idempotency_key(request: usize) -> String {
-    if request.is_multiple_of(2) { format!("request-{request}") } else { format!("dayfly-seq:{request:016}:1") }
+    if is_sequenced(request) { format!("dayfly-seq:{request:016}:1") } else { format!("request-{request}") }
 }
 
 /// A read whose context a removal can send as `dayfly-observed`.
@@ -544,7 +548,8 @@ impl Scenario<'_> {
         if body["error"]["code"] != "key_reused" && body["error"]["code"] != "not_yet" {
             self.violate(Rule::KeyScope, None, &format!("r{} responds to a reused key with {body}", node.0));
         }
-        if self.is_mixed {
+        // Older members know no scopes, and sequenced keys have none.
+        if self.is_mixed || is_sequenced(request) {
             return Ok(());
         }
         // Each subject has its own keys, and the second attempt of each is a retry.
