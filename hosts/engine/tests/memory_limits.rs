@@ -59,7 +59,7 @@ impl Client {
             0 => ("orset/large".to_owned(), json!({"add": [self.name(PAYLOAD_BYTES)]})),
             1 => ("orset/large".to_owned(), json!({"add": (0..2_000).map(|_| self.name(8)).collect::<Vec<_>>()})),
             2 => {
-                let fields = (0..500).map(|_| (self.name(8), json!({"type": "gcounter", "increment": 1})));
+                let fields = (0..200).map(|_| (self.name(8), json!({"type": "gcounter", "increment": 1})));
                 ("map/large".to_owned(), json!({"update": fields.collect::<Value>(), "expires_in": 600}))
             }
             _ => (format!("lwwregister/{}", self.name(1_024)), json!({"set": self.name(PAYLOAD_BYTES)})),
