@@ -46,7 +46,7 @@ const CORE_INSTANCES_PER_COMPONENT: u32 = 8;
 const TABLES_PER_COMPONENT: u32 = 4;
 
 /// What an instance needs however small its store is: for its code, and for the largest request.
-const MEMORY_FLOOR_BYTES: u64 = 32 << 20;
+const MEMORY_FLOOR_BYTES: u64 = 64 << 20;
 
 /// The limits of the idempotency keys that callers choose, as in `wit/idempotency.wit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

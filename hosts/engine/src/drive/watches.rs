@@ -26,7 +26,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// other requests.
 const PACE: Duration = Duration::from_micros(30);
 /// A read that takes longer to evaluate is costly. Such reads take turns, and each is followed by a
-/// pause of so many times its duration: together they get a fifth of the replica's time.
+/// pause of this many times its duration: together they get a fifth of the replica's time.
 const COSTLY: Duration = Duration::from_millis(2);
 const PAUSE_FACTOR: u32 = 4;
 /// How long a watch waits before it is evaluated again, after its response could not be stored.
