@@ -34,7 +34,7 @@ use wasi::random::random::get_random_u64;
 thread_local! {
     /// The one replica of this instance; none before a `start` that succeeded. A component has one thread, and calls
     /// are never concurrent, so borrows cannot overlap.
-    static REPLICA: RefCell<Option<Replica>> = const { RefCell::new(None) };
+    static REPLICA: RefCell<Option<Box<Replica>>> = const { RefCell::new(None) };
     /// None: no request needs a token.
     static GATE: RefCell<Option<Gate>> = const { RefCell::new(None) };
     /// Whether the replica is to keep the cluster from folding.
@@ -133,7 +133,7 @@ impl access::Guest for Component {
     }
 
     fn needs_resealing() -> Result<bool, String> {
-        REPLICA.with_borrow(|replica| match replica.as_ref().map(Replica::key_state) {
+        REPLICA.with_borrow(|replica| match replica.as_deref().map(Replica::key_state) {
             None | Some(KeyState::Current) => Ok(false),
             Some(KeyState::Outdated) => Ok(true),
             Some(KeyState::Missing(reason)) => Err(reason.clone()),
@@ -193,7 +193,7 @@ impl journal::Guest for Component {
 impl folding::Guest for Component {
     fn hold() {
         HOLDS_FOLDING.set(true);
-        REPLICA.with_borrow_mut(|replica| replica.iter_mut().for_each(Replica::hold_folding));
+        REPLICA.with_borrow_mut(|replica| replica.as_deref_mut().map(Replica::hold_folding));
     }
 
     fn generation() -> u64 {
@@ -237,7 +237,8 @@ impl calls::Guest for Component {
     }
 
     fn take() -> Vec<calls::Call> {
-        let calls = REPLICA.with_borrow_mut(|replica| replica.as_mut().map(Replica::take_calls)).unwrap_or_default();
+        let calls =
+            REPLICA.with_borrow_mut(|replica| replica.as_deref_mut().map(Replica::take_calls)).unwrap_or_default();
         let convert = |Call { id, url, headers, body, aws_region }| calls::Call { id, url, headers, body, aws_region };
         calls.into_iter().map(convert).collect()
     }
@@ -267,7 +268,8 @@ fn begin(
         if cell.is_some() {
             panic_was_started_again();
         }
-        let (mut replica, effects) = with_turn(make)?;
+        // Boxed at once: each move of it touches stack pages, which then stay resident.
+        let (mut replica, effects) = with_turn(|turn| make(turn).map(|(made, effects)| (Box::new(made), effects)))?;
         replica.set_cluster_keys(CLUSTER_KEYS.take().unwrap_or_default());
         replica.allow_calls(TRIGGER_HOSTS.take().unwrap_or_default());
         replica.limit_keys(KEY_LIMITS.take().unwrap_or_default());
