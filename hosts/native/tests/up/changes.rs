@@ -1,7 +1,7 @@
 //! Clients that wait for changes, or follow a stream of them.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead, BufReader, ErrorKind};
+use std::io::{BufRead, BufReader, ErrorKind, Read};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 use std::thread;
@@ -14,7 +14,30 @@ use super::cluster::{Cluster, PATIENCE};
 use super::http::Answer;
 
 /// A stream of server-sent events.
-struct Events(BufReader<TcpStream>);
+struct Events(BufReader<Chunks>);
+
+/// The body of a response with chunked transfer encoding. A large event spans several chunks.
+struct Chunks {
+    stream: BufReader<TcpStream>,
+    left: u64,
+}
+
+impl Read for Chunks {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        while self.left == 0 {
+            let mut line = String::new();
+            if self.stream.read_line(&mut line)? == 0 || line == "0\r\n" {
+                return Ok(0);
+            }
+            if line != "\r\n" {
+                self.left = u64::from_str_radix(line.trim_end(), 16).expect("a chunk begins with its size");
+            }
+        }
+        let count = self.stream.by_ref().take(self.left).read(buffer)?;
+        self.left -= count as u64;
+        Ok(count)
+    }
+}
 
 /// An id, and what it tells.
 type Event = (String, Value);
@@ -31,12 +54,12 @@ impl Events {
             assert_ne!(lines.read_line(&mut head).expect("it answers"), 0, "{head}");
         }
         assert!(head.starts_with("HTTP/1.1 200") && head.contains("content-type: text/event-stream"), "{head}");
-        Self(lines)
+        Self(BufReader::new(Chunks { stream: lines, left: 0 }))
     }
 
     /// The next event; none, if none comes within this time, or the stream has ended.
     fn next_within(&mut self, time: Duration) -> Option<Event> {
-        self.0.get_ref().set_read_timeout(Some(time)).expect("it can be set");
+        self.0.get_ref().stream.get_ref().set_read_timeout(Some(time)).expect("it can be set");
         let (mut id, mut line) = (String::new(), String::new());
         loop {
             line.clear();
