@@ -16,13 +16,13 @@ use bytes::Bytes;
 use dayfly_engine::broker::BoxFuture;
 use dayfly_engine::{LEAVE_PATIENCE, Objects, SystemWorld, VaultError, World};
 use object_store::path::Path;
-use object_store::{Error, GetOptions, ObjectStore, ObjectStoreExt};
+use object_store::{Error, GetOptions, ListResult, ObjectStore, ObjectStoreExt};
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 pub use self::credentials::Credentials;
 use self::transient::Transient;
-use self::transport::ExpectedBytes;
+use self::transport::{ExpectedBytes, ListingTimeout};
 
 /// How long a request is retried after transient failures. This is the longest time that a caller
 /// waits for the store, at shutdown. Callers with less time apply their own deadline.
@@ -37,6 +37,7 @@ pub struct Bucket {
     store: Box<dyn ObjectStore>,
     folder: Path,
     url: String,
+    listing_timeout: ListingTimeout,
     /// The failure of the latest attempt, if it was transient.
     outage: Mutex<Option<VaultError>>,
 }
@@ -61,9 +62,16 @@ impl Bucket {
             return Err(malformed());
         }
         let folder = Path::parse(prefix).map_err(|_| malformed())?.join(cluster);
-        let store = provider::open(scheme, bucket).ok_or_else(malformed)?;
+        let listing_timeout = ListingTimeout::default();
+        let store = provider::open(scheme, bucket, listing_timeout.clone()).ok_or_else(malformed)?;
         let store = store.map_err(|reason| format!("cannot be used: {reason}"))?;
-        Ok(Self { store, url: format!("{scheme}://{bucket}/{folder}"), folder, outage: Mutex::default() })
+        Ok(Self {
+            store,
+            url: format!("{scheme}://{bucket}/{folder}"),
+            folder,
+            listing_timeout,
+            outage: Mutex::default(),
+        })
     }
 
     fn path(&self, key: String) -> Path {
@@ -97,6 +105,32 @@ impl Bucket {
             sleep(Duration::from_millis(backoff_ms - SystemWorld.random_u64() % (backoff_ms / 2))).await;
             backoff_ms = (2 * backoff_ms).min(BACKOFF_MS.1);
         }
+    }
+
+    /// Lists the objects. After a timeout it tries again with a longer one, as long as the store
+    /// responds to another request: then the listing is slow, and the store is not down.
+    async fn list_once(&self) -> Result<ListResult, Error> {
+        loop {
+            let (began, timeout) = (Instant::now(), self.listing_timeout.get());
+            let outcome = self.store.list_with_delimiter(Some(&self.folder)).await;
+            if outcome.is_ok() {
+                self.listing_timeout.set(4 * began.elapsed());
+                return outcome;
+            }
+            if began.elapsed() < timeout || timeout == ListingTimeout::MAX || !self.responds().await {
+                return outcome;
+            }
+            warn!(
+                "listing {self} takes more than {} s; if the bucket is versioned, add a lifecycle rule that removes \
+                 expired delete markers",
+                timeout.as_secs()
+            );
+            self.listing_timeout.set(4 * timeout);
+        }
+    }
+
+    async fn responds(&self) -> bool {
+        matches!(self.store.head(&self.path("ping".to_owned())).await, Ok(_) | Err(Error::NotFound { .. }))
     }
 
     /// Returns the message for a failed attempt, and whether the failure is transient.
@@ -137,8 +171,7 @@ impl fmt::Display for Bucket {
 impl Objects for Bucket {
     fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, VaultError>> {
         Box::pin(async move {
-            let list = || self.store.list_with_delimiter(Some(&self.folder));
-            let objects = self.retry("cannot be listed", list).await?.objects;
+            let objects = self.retry("cannot be listed", || self.list_once()).await?.objects;
             Ok(objects.iter().filter_map(|it| Some((it.location.filename()?.to_owned(), it.size as usize))).collect())
         })
     }

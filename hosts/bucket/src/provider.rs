@@ -8,7 +8,7 @@ use object_store::{CredentialProvider, ObjectStore, RetryConfig};
 use ureq::http::Uri;
 
 use crate::credentials::Credentials;
-use crate::transport::Transport;
+use crate::transport::{ListingTimeout, Transport};
 
 pub(crate) const FORMS: &str = match cfg!(feature = "all-clouds") {
     true => "must name a bucket as s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX",
@@ -24,18 +24,18 @@ fn no_retries() -> RetryConfig {
 type Opened = Result<Box<dyn ObjectStore>, Box<dyn std::error::Error>>;
 
 /// None: the scheme is unknown.
-pub(crate) fn open(scheme: &str, bucket: &str) -> Option<Opened> {
+pub(crate) fn open(scheme: &str, bucket: &str, listing_timeout: ListingTimeout) -> Option<Opened> {
     match scheme {
-        "s3" => Some(s3(bucket)),
+        "s3" => Some(s3(bucket, listing_timeout)),
         #[cfg(feature = "all-clouds")]
-        "gs" => Some(google(bucket)),
+        "gs" => Some(google(bucket, listing_timeout)),
         #[cfg(feature = "all-clouds")]
-        "az" => Some(azure(bucket)),
+        "az" => Some(azure(bucket, listing_timeout)),
         _ => None,
     }
 }
 
-fn s3(bucket: &str) -> Opened {
+fn s3(bucket: &str, listing_timeout: ListingTimeout) -> Opened {
     Credentials::find()?;
     let region =
         variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION")).unwrap_or_else(|| "us-east-1".to_owned());
@@ -49,7 +49,7 @@ fn s3(bucket: &str) -> Opened {
         // Not every store has it.
         .with_disable_bulk_delete(true)
         .with_retry(no_retries())
-        .with_http_connector(Transport::new(variable("AWS_CA_BUNDLE"))?);
+        .with_http_connector(Transport::new(variable("AWS_CA_BUNDLE"), listing_timeout)?);
     let builder = match endpoint("AWS_ENDPOINT_URL_S3")?.or(endpoint("AWS_ENDPOINT_URL")?) {
         Some(endpoint) => builder.with_endpoint(endpoint),
         // AWS's certificate does not cover names with dots.
@@ -59,16 +59,16 @@ fn s3(bucket: &str) -> Opened {
 }
 
 #[cfg(feature = "all-clouds")]
-fn google(bucket: &str) -> Opened {
+fn google(bucket: &str, listing_timeout: ListingTimeout) -> Opened {
     let missing = "GOOGLE_APPLICATION_CREDENTIALS must name the key file of a service account";
     let builder = object_store::gcp::GoogleCloudStorageBuilder::new()
         .with_bucket_name(bucket)
         .with_service_account_path(variable("GOOGLE_APPLICATION_CREDENTIALS").ok_or(missing)?);
-    Ok(Box::new(builder.with_retry(no_retries()).with_http_connector(Transport::new(None)?).build()?))
+    Ok(Box::new(builder.with_retry(no_retries()).with_http_connector(Transport::new(None, listing_timeout)?).build()?))
 }
 
 #[cfg(feature = "all-clouds")]
-fn azure(container: &str) -> Opened {
+fn azure(container: &str, listing_timeout: ListingTimeout) -> Opened {
     let missing = "AZURE_STORAGE_ACCOUNT and AZURE_STORAGE_KEY must be set";
     let mut builder = object_store::azure::MicrosoftAzureBuilder::new()
         .with_container_name(container)
@@ -77,7 +77,7 @@ fn azure(container: &str) -> Opened {
     if let Some(endpoint) = endpoint("AZURE_STORAGE_SERVICE_ENDPOINT")? {
         builder = builder.with_endpoint(endpoint);
     }
-    Ok(Box::new(builder.with_retry(no_retries()).with_http_connector(Transport::new(None)?).build()?))
+    Ok(Box::new(builder.with_retry(no_retries()).with_http_connector(Transport::new(None, listing_timeout)?).build()?))
 }
 
 pub(crate) fn variable(name: &str) -> Option<String> {

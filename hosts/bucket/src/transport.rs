@@ -2,6 +2,8 @@
 
 use std::error::Error;
 use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -28,16 +30,34 @@ const IDLE_CONNECTIONS: usize = 10;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ExpectedBytes(pub(crate) usize);
 
+/// How long one page of a listing may take. A versioned bucket skips its delete markers one by one,
+/// so the time depends on the bucket's history and not on the length of the response.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ListingTimeout(Arc<AtomicU64>);
+
+impl ListingTimeout {
+    pub(crate) const MAX: Duration = Duration::from_secs(320);
+
+    pub(crate) fn get(&self) -> Duration {
+        Duration::from_secs(self.0.load(Ordering::Relaxed)).clamp(REQUEST_MAX, Self::MAX)
+    }
+
+    pub(crate) fn set(&self, timeout: Duration) {
+        self.0.store(timeout.as_secs(), Ordering::Relaxed);
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(crate) struct Transport {
     /// Goes by the proxy of the environment, if there is one.
     remote: Agent,
     local: Agent,
+    listing_timeout: ListingTimeout,
 }
 
 impl Transport {
     /// One that trusts the authorities in this file (PEM), or the usual ones.
-    pub(crate) fn new(authorities: Option<String>) -> Result<Self, String> {
+    pub(crate) fn new(authorities: Option<String>, listing_timeout: ListingTimeout) -> Result<Self, String> {
         let roots = authorities.map_or(Ok(RootCerts::WebPki), |path| roots(&path))?;
         let config = || {
             Agent::config_builder()
@@ -46,15 +66,20 @@ impl Transport {
                 .max_idle_connections_per_host(IDLE_CONNECTIONS)
                 .tls_config(TlsConfig::builder().root_certs(roots.clone()).build())
         };
-        Ok(Self { remote: config().build().into(), local: config().proxy(None).build().into() })
+        Ok(Self { remote: config().build().into(), local: config().proxy(None).build().into(), listing_timeout })
     }
 
     fn send(&self, request: Request<impl AsSendBody>, sent_bytes: usize) -> Result<Response<Vec<u8>>, ureq::Error> {
         let host = request.uri().host().unwrap_or_default().trim_matches(['[', ']']);
         let is_local = host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
         let agent = if is_local { &self.local } else { &self.remote };
-        let expected = request.extensions().get().map_or(0, |ExpectedBytes(bytes)| *bytes);
-        let limit = REQUEST_MAX + Duration::from_secs(((sent_bytes + expected) / BYTES_A_SECOND_MIN) as u64);
+        let expected = request.extensions().get().map(|ExpectedBytes(bytes)| *bytes);
+        let is_listing = request.method() == Method::GET && expected.is_none();
+        let expected = expected.unwrap_or(0);
+        let limit = match is_listing {
+            true => self.listing_timeout.get(),
+            false => REQUEST_MAX + Duration::from_secs(((sent_bytes + expected) / BYTES_A_SECOND_MIN) as u64),
+        };
         let (head, mut body) =
             agent.run(agent.configure_request(request).timeout_global(Some(limit)).build())?.into_parts();
         let body = body.with_config().limit((expected + UNEXPECTED_BYTES_MAX) as u64).read_to_vec()?;

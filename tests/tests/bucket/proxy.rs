@@ -5,6 +5,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::Duration;
 
 use anyhow::Result;
 
@@ -21,6 +22,8 @@ pub enum Fault {
     Truncated,
     /// There is no response until the client gives up.
     Hang,
+    /// The store gets the request this much later.
+    Delay(Duration),
 }
 
 /// Faults for the next requests, each with the prefix of the requests that it applies to.
@@ -61,7 +64,7 @@ impl Proxy {
 
 /// Handles one request and closes the connection.
 fn serve(mut client: TcpStream, store: &str, script: &Script) -> io::Result<()> {
-    let mut start = [0; 8];
+    let mut start = [0; 16];
     client.peek(&mut start)?;
     let next =
         script.lock().expect("no thread panicked").pop_front_if(|(method, _)| start.starts_with(method.as_bytes()));
@@ -70,6 +73,11 @@ fn serve(mut client: TcpStream, store: &str, script: &Script) -> io::Result<()> 
         Some(Fault::Reset) => return Ok(()),
         Some(Fault::LostResponse) => return forward(&read_request(&client)?, store).map(drop),
         Some(Fault::Hang) => return io::copy(&mut client, &mut io::sink()).map(drop),
+        Some(Fault::Delay(delay)) => {
+            let request = read_request(&client)?;
+            thread::sleep(delay);
+            forward(&request, store)?
+        }
         Some(Fault::Truncated) => {
             read_request(&client)?;
             b"HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n<List".to_vec()

@@ -3,6 +3,7 @@
 
 use std::iter::repeat_n;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use dayfly_tests::client::Client;
@@ -75,6 +76,16 @@ fn a_start_retries() -> Result<()> {
     store.proxy.inject("GET", FAULTS.into_iter().chain([Fault::Hang]));
     store.proxy.inject("DELETE", repeat_n(SLOW_DOWN, 5));
     store.proxy.inject("GET", FAULTS);
+    expect_visits(&store.up(&[])?, 3)?;
+    store.expect_all_faults_met()
+}
+
+#[test]
+fn a_start_waits_for_listings_that_take_longer_than_other_requests_may() -> Result<()> {
+    let store = FlakyStore::start()?;
+    count(store.up(&ONLY_CONFIRMED)?.url(), 3)?;
+    // Four timeouts of 5 s would use up the time for retries.
+    store.proxy.inject("GET /state?", repeat_n(Fault::Delay(Duration::from_secs(6)), 4));
     expect_visits(&store.up(&[])?, 3)?;
     store.expect_all_faults_met()
 }
