@@ -3,10 +3,12 @@
 //! The rules are those of `dayfly-shelf`: no object is overwritten, and one is deleted only when a later one contains it. A save is one
 //! object, so it is stored whole or not at all. Together the objects contain each state that a replica has saved.
 //!
-//! Replicas append what has changed. Now and then one merges: it joins the objects of the others into its state, stores all that it has
-//! of their writers, and deletes them.
+//! Replicas append their changes, as deltas where those are much smaller than the changed parts.
+//! Now and then one merges: it joins the objects of the others into its state, stores one object
+//! that contains them, and deletes them.
 
 mod catalog;
+mod chain;
 mod object;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,8 +19,9 @@ use bytes::Bytes;
 use dayfly_shelf::Part;
 use futures_util::future::try_join_all;
 
-use self::catalog::{Catalog, Listing, Scope};
-pub(crate) use self::object::Name;
+use self::catalog::{Catalog, Listing, Merge};
+use self::chain::{Chain, stored_bytes};
+use self::object::Name;
 use crate::broker::BoxFuture;
 use crate::checkpoint::VaultError;
 use crate::world::system_now_ms;
@@ -74,11 +77,12 @@ pub(crate) trait Holder {
 pub(crate) struct Archive {
     objects: Arc<dyn Objects>,
     catalog: Mutex<Catalog>,
+    chain: Mutex<Chain>,
 }
 
 impl Archive {
     pub(crate) fn new(objects: Arc<dyn Objects>) -> Self {
-        Self { objects, catalog: Mutex::default() }
+        Self { objects, catalog: Mutex::default(), chain: Mutex::default() }
     }
 
     /// Hands in all that was stored before this call, also while others append and merge.
@@ -96,16 +100,33 @@ impl Archive {
         Err(VaultError(format!("{} cannot be read: its objects are replaced faster than they arrive", self.objects)))
     }
 
-    /// Stores parts as one object.
-    pub(crate) async fn append(&self, name: Name, parts: Vec<Part>) -> Result<(), VaultError> {
-        let writers = self.catalog().note_parts(&parts);
-        self.objects.put(name.to_string(), object::encode(parts)).await?;
-        self.catalog().note_contained(name, writers);
-        Ok(())
+    /// Stores the parts that changed since the last successful save, or a delta with the same
+    /// changes if that saves enough. Deltas lengthen every later load until they are merged.
+    pub(crate) async fn append(&self, parts: Vec<Part>, delta: Option<Vec<Part>>) -> Result<(), VaultError> {
+        self.catalog().note_parts(&parts);
+        let delta = delta.filter(|delta| !delta.is_empty() && 2 * stored_bytes(delta) < stored_bytes(&parts));
+        let changes = delta.unwrap_or(parts);
+        self.catalog().added_bytes += stored_bytes(&changes);
+        let (name, parts) = self.chain().extend(changes);
+        self.put(name, parts).await
+    }
+
+    /// How many bytes of changes were appended since the last [`Self::tidy`].
+    pub(crate) fn added_bytes(&self) -> usize {
+        self.catalog().added_bytes
+    }
+
+    /// Deletes the objects that this replica knows to be superseded. It needs no listing.
+    pub(crate) async fn prune(&self) -> Result<(), VaultError> {
+        let superseded = self.catalog().take_superseded();
+        self.delete(superseded).await
     }
 
     /// Deletes what is superseded, and merges if that is due and nobody else does. Whether nothing is left to do.
     pub(crate) async fn tidy(&self, holder: &impl Holder) -> Result<bool, VaultError> {
+        // A merge may have replaced the chain, which must not bring its outdated content back.
+        *self.chain() = Chain::default();
+        self.catalog().added_bytes = 0;
         let listing = self.list().await?;
         let (garbage, is_all) = self.catalog().garbage(&listing);
         self.delete(garbage).await?;
@@ -138,7 +159,11 @@ impl Archive {
             return Ok(());
         }
         self.read(&listing, holder).await?;
-        let Some(scope) = self.due(&listing, holder).await? else { return Ok(()) };
+        let Some(merge) = self.due(&listing, holder).await? else { return Ok(()) };
+        let scope = match merge {
+            Merge::Rewrite(scope) => scope,
+            Merge::Concatenate(objects) => return self.concatenate(&listing, objects).await,
+        };
         // Chosen before the snapshot, which therefore contains them.
         let replaced = self.catalog().replaced(&listing, &scope);
         let (mut parts, unsaved) = holder.snapshot().await?;
@@ -147,14 +172,37 @@ impl Archive {
         let unsaved = BTreeSet::from_iter(unsaved);
         parts.retain(|part| scope.has(part.writer()) || unsaved.contains(&part.key));
         if !parts.is_empty() {
-            self.append(Name::fresh(), parts).await?;
+            self.put(Name::fresh(), parts).await?;
         }
         self.delete(replaced).await?;
         self.catalog().replaces_all = false;
         Ok(())
     }
 
-    async fn due(&self, listing: &Listing, holder: &impl Holder) -> Result<Option<Scope>, VaultError> {
+    /// Replaces objects by one with all their parts, without rewriting the state of their writers.
+    async fn concatenate(&self, listing: &Listing, objects: Vec<(Name, usize)>) -> Result<(), VaultError> {
+        let mut parts = Vec::new();
+        for batch in objects.chunks(AT_ONCE) {
+            let bodies = batch.iter().map(|(name, bytes)| self.objects.get(name.to_string(), *bytes));
+            for body in try_join_all(bodies).await? {
+                // It was superseded or merged meanwhile, so the next listing decides.
+                let Some(found) = body.and_then(object::decode) else { return Ok(()) };
+                parts.extend(found);
+            }
+        }
+        self.put(Name::fresh(), parts).await?;
+        self.delete(listing.keys_of(&objects.iter().map(|(name, _)| name.chain).collect())).await
+    }
+
+    /// Stores parts that the replica's state contains.
+    async fn put(&self, name: Name, parts: Vec<Part>) -> Result<(), VaultError> {
+        let writers = catalog::writers_of(&parts);
+        self.objects.put(name.to_string(), object::encode(parts)).await?;
+        self.catalog().note_contained(name, writers);
+        Ok(())
+    }
+
+    async fn due(&self, listing: &Listing, holder: &impl Holder) -> Result<Option<Merge>, VaultError> {
         let writers = self.catalog().writers();
         let retired = holder.retired(writers).await?;
         Ok(self.catalog().due(listing, &retired.into_iter().collect()))
@@ -186,7 +234,8 @@ impl Archive {
         let problem = match object::decode(body) {
             None => "is broken, or of a later version".to_owned(),
             Some(parts) => {
-                let writers = self.catalog().note_read(&parts);
+                self.catalog().note_read(&parts);
+                let writers = catalog::writers_of(&parts);
                 let Some(reason) = holder.join(parts).await? else {
                     self.catalog().note_contained(name, writers);
                     return Ok(());
@@ -207,6 +256,10 @@ impl Archive {
             try_join_all(keys.iter().map(|key| self.objects.delete(key.clone()))).await?;
         }
         Ok(())
+    }
+
+    fn chain(&self) -> MutexGuard<'_, Chain> {
+        self.chain.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn catalog(&self) -> MutexGuard<'_, Catalog> {

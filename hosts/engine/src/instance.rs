@@ -16,6 +16,7 @@ use crate::world::World;
 
 /// How many keys of parts one call brings into the component, whose memory never shrinks.
 const KEYS_A_CALL: usize = 1_024;
+const JOURNAL: &str = "dayfly:replica/journal@0.1.0";
 
 /// The parameters of `inbox.receive`.
 type Bodies<'a> = (&'a [&'a [u8]],);
@@ -337,6 +338,18 @@ impl Instance {
     /// `checkpoint.save`.
     pub fn save(&mut self, since: u64) -> Result<Saved, Lost> {
         self.call(|store, replica| replica.dayfly_replica_checkpoint().call_save(store, since))
+    }
+
+    /// `journal.reset`, if the component has it.
+    pub(crate) fn reset_journal(&mut self) -> Result<(), Lost> {
+        let Some(reset) = function(&mut self.store, &self.instance, JOURNAL, "reset") else { return Ok(()) };
+        self.call(|store, _| reset.typed::<(), ()>(&*store)?.call(store, ()))
+    }
+
+    /// `journal.take`. `None` if the changes are too large, or if the component has no journal.
+    pub(crate) fn take_journal(&mut self) -> Result<Option<Vec<Part>>, Lost> {
+        let Some(take) = function(&mut self.store, &self.instance, JOURNAL, "take") else { return Ok(None) };
+        self.call(|store, _| Ok(take.typed::<(), (Option<Vec<Part>>,)>(&*store)?.call(store, ())?.0))
     }
 
     /// `checkpoint.load`. A refused part changed nothing; go on with the others.

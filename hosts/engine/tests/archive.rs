@@ -38,6 +38,9 @@ struct State {
     is_down: bool,
     /// How many increments were confirmed.
     confirmed: u64,
+    uploaded_bytes: usize,
+    /// All requests but deletions.
+    billed_requests: usize,
     /// The content after each deletion, and what was confirmed by then.
     history: Vec<(Content, u64)>,
 }
@@ -69,14 +72,18 @@ impl fmt::Display for Store {
 
 impl Objects for Store {
     fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, VaultError>> {
+        self.state().billed_requests += 1;
         Box::pin(self.request(|state| state.content.iter().map(|(key, body)| (key.clone(), body.len())).collect()))
     }
 
     fn get(&self, key: String, _: usize) -> BoxFuture<'_, Result<Option<Bytes>, VaultError>> {
+        self.state().billed_requests += 1;
         Box::pin(self.request(move |state| state.content.get(&key).cloned()))
     }
 
     fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), VaultError>> {
+        self.state().billed_requests += 1;
+        self.state().uploaded_bytes += body.len();
         Box::pin(async move {
             while self.state().held.is_some_and(|held| key.starts_with(held)) {
                 self.state().waited += 1;
@@ -199,6 +206,46 @@ async fn many_short_lives_leave_few_objects_and_do_not_rewrite_a_large_one() {
         assert!(keys.len() <= 18 && keys.contains(&large), "{keys:?}");
     }
     assert_eq!(stored_visits(&store).await, Some(60));
+}
+
+/// Writes about 2 MB, all of which share a checkpoint part with the replica's next writes.
+async fn fill(replica: &Replica) {
+    for key in 0..40 {
+        let path = format!("/v1/data/lwwregister/{key}");
+        assert_eq!(write(replica, &path, json!({"set": "x".repeat(50_000)})).await, 200);
+    }
+}
+
+#[tokio::test]
+async fn uploads_and_requests_follow_the_changes_and_not_the_state() {
+    const WRITES: usize = 4_000;
+    let store = Arc::new(Store::default());
+    let replica = start_with(&store, |options| options.save_every_ms = 0).await;
+    fill(&replica).await;
+    let before = (store.state().uploaded_bytes, store.state().billed_requests);
+    for _ in 0..WRITES {
+        assert_eq!(increment(&replica).await, 200);
+    }
+    let (bytes, requests) = (store.state().uploaded_bytes - before.0, store.state().billed_requests - before.1);
+    assert!(bytes < WRITES * 12_000 && requests < WRITES * 11 / 10, "{bytes} bytes in {requests} requests");
+    replica.leave().await;
+    assert!(store.state().content.len() < 40, "{} objects", store.state().content.len());
+    assert_eq!(stored_visits(&store).await, Some(WRITES as u64));
+}
+
+#[tokio::test]
+async fn the_delta_of_a_failed_save_is_not_lost() {
+    let store = Arc::new(Store::default());
+    let replica = start_with(&store, |options| options.save_every_ms = 0).await;
+    fill(&replica).await;
+    store.state().is_down = true;
+    // Too large to be repeated by the next save.
+    assert_eq!(overwrite(&replica).await, 503);
+    store.state().is_down = false;
+    assert_eq!(increment(&replica).await, 200);
+    let root = read(&replica, "/v1/status").await.expect("it lives")["root"].take();
+    let copy = Store::of(store.state().content.clone());
+    assert_eq!(read(&start(&copy).await, "/v1/status").await.expect("it lives")["root"], root);
 }
 
 #[tokio::test]

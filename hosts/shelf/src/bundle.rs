@@ -23,6 +23,11 @@ impl Part {
         self.key.split('-').next().unwrap_or_default()
     }
 
+    /// Whether it comes from `journal.take`, and so adds to earlier parts without replacing any.
+    pub fn is_delta(&self) -> bool {
+        self.key.ends_with("-delta")
+    }
+
     /// How many bytes it takes in a bundle.
     pub fn stored_bytes(&self) -> usize {
         1 + self.key.len() + 4 + self.chunk.len()

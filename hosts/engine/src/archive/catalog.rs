@@ -13,6 +13,8 @@ const CLAIM_MS: u64 = 30_000;
 const WASTE_BYTES_MAX: usize = 16 << 10;
 /// How many small objects there may be, each of which costs a newcomer a request. Small is what takes less than an even share of so many.
 const SMALL_MAX: usize = 16;
+/// Small objects are concatenated if rewriting their writers would upload this many times as much.
+const REWRITE_FACTOR_MAX: usize = 4;
 
 type Writers = BTreeSet<String>;
 
@@ -49,9 +51,23 @@ impl Listing {
         self.superseded.iter().chain(self.heads.iter().map(|(name, _)| name))
     }
 
+    /// The keys of all objects of these chains.
+    pub(super) fn keys_of(&self, chains: &BTreeSet<(u64, u64)>) -> Vec<String> {
+        self.names().filter(|name| chains.contains(&name.chain)).map(Name::to_string).collect()
+    }
+
     fn bytes(&self, counts: impl Fn(&Name) -> bool) -> usize {
         self.heads.iter().filter(|(name, _)| counts(name)).map(|(_, bytes)| bytes).sum()
     }
+}
+
+/// How a merge produces the object that replaces others.
+#[derive(Debug)]
+pub(super) enum Merge {
+    /// From the replica's state, which drops outdated entries.
+    Rewrite(Scope),
+    /// From these objects, listed with their lengths and oldest first.
+    Concatenate(Vec<(Name, usize)>),
 }
 
 /// The writers that a merge stores, each with all its parts: replicas cut a writer's dots into parts differently.
@@ -82,18 +98,22 @@ pub(super) struct Catalog {
     lengths: BTreeMap<String, usize>,
     is_loaded: bool,
     pub(super) replaces_all: bool,
+    /// The bytes of changes that were appended since tidying last began.
+    pub(super) added_bytes: usize,
 }
 
 impl Catalog {
-    /// Notes parts of the present state, and gives their writers.
-    pub(super) fn note_parts(&mut self, parts: &[Part]) -> Writers {
-        self.lengths.extend(parts.iter().map(|part| (part.key.clone(), part.stored_bytes())));
-        writers_of(parts)
+    /// Notes parts of the present state. Deltas count as waste until a merge has rewritten them.
+    pub(super) fn note_parts(&mut self, parts: &[Part]) {
+        let whole = parts.iter().filter(|part| !part.is_delta());
+        self.lengths.extend(whole.map(|part| (part.key.clone(), part.stored_bytes())));
     }
 
     /// The same for parts of an object. After the load the replica's own saves are more recent.
-    pub(super) fn note_read(&mut self, parts: &[Part]) -> Writers {
-        if self.is_loaded { writers_of(parts) } else { self.note_parts(parts) }
+    pub(super) fn note_read(&mut self, parts: &[Part]) {
+        if !self.is_loaded {
+            self.note_parts(parts);
+        }
     }
 
     /// Notes all parts that there are.
@@ -134,6 +154,14 @@ impl Catalog {
         (old.into_iter().map(Name::to_string).chain(listing.stale_claims.clone()).collect(), new.is_empty())
     }
 
+    /// Forgets the contained objects that a later one of their chain supersedes, and returns their
+    /// keys. One that is not deleted after all shows up in the next listing.
+    pub(super) fn take_superseded(&mut self) -> Vec<String> {
+        let names = Vec::from_iter(self.contained.keys().copied());
+        let superseded = names.windows(2).filter(|pair| pair[0].chain == pair[1].chain).map(|pair| pair[0]);
+        superseded.inspect(|name| drop(self.contained.remove(name))).map(|name| name.to_string()).collect()
+    }
+
     fn note_listing(&mut self, listing: &Listing) {
         self.listed = listing.names().copied().collect();
         self.contained.retain(|name, _| self.listed.contains(name));
@@ -146,36 +174,58 @@ impl Catalog {
     }
 
     /// What to merge, if anything.
-    pub(super) fn due(&self, listing: &Listing, retired: &Writers) -> Option<Scope> {
+    pub(super) fn due(&self, listing: &Listing, retired: &Writers) -> Option<Merge> {
         let live: usize = self.lengths.values().sum();
         let stored = listing.bytes(|name| !self.unread.contains_key(name));
         // Too little: somebody has deleted objects, or writers were forgotten since the lengths were noted.
         if self.replaces_all || stored > live + live / 2 + WASTE_BYTES_MAX || stored < live / 2 {
-            return Some(Scope::All);
+            return Some(Merge::Rewrite(Scope::All));
         }
         let small_bytes = (live / SMALL_MAX).max(WASTE_BYTES_MAX);
-        let (mut writers, mut small, mut has_retired) = (Writers::new(), 0, false);
+        let (mut writers, mut small, mut has_retired) = (Writers::new(), Vec::new(), false);
         for (name, bytes) in listing.heads.iter().filter(|(name, _)| !self.unread.contains_key(name)) {
             let named = self.contained.get(name);
             let (is_small, is_outdated) = (*bytes < small_bytes, named.is_some_and(|it| !it.is_disjoint(retired)));
-            small += usize::from(is_small);
+            small.extend(is_small.then_some((*name, *bytes)));
             has_retired |= is_outdated;
             if is_small || is_outdated {
                 writers.extend(named.into_iter().flatten().cloned());
             }
         }
-        (small > SMALL_MAX || has_retired).then_some(Scope::Of(writers))
+        if small.len() <= SMALL_MAX && !has_retired {
+            return None;
+        }
+        let is_rewritten = |key: &str| key.split('-').next().is_some_and(|writer| writers.contains(writer));
+        let rewritten: usize = self.lengths.iter().filter(|(key, _)| is_rewritten(key)).map(|(_, bytes)| bytes).sum();
+        let is_costly = rewritten > REWRITE_FACTOR_MAX * small.iter().map(|(_, bytes)| bytes).sum::<usize>();
+        let is_read = small.iter().all(|(name, _)| self.contained.contains_key(name));
+        Some(match is_costly && is_read && !has_retired {
+            true => Merge::Concatenate(smallest(small)),
+            false => Merge::Rewrite(Scope::Of(writers)),
+        })
     }
 
     /// The keys that a merge makes needless.
     pub(super) fn replaced(&self, listing: &Listing, scope: &Scope) -> Vec<String> {
         let is_covered = |name| self.contained.get(name).is_some_and(|named| named.iter().all(|it| scope.has(it)));
-        let chains: BTreeSet<_> =
-            listing.heads.iter().filter(|(name, _)| is_covered(name)).map(|(name, _)| name.chain).collect();
-        listing.names().filter(|name| chains.contains(&name.chain)).map(Name::to_string).collect()
+        listing
+            .keys_of(&listing.heads.iter().filter(|(name, _)| is_covered(name)).map(|(name, _)| name.chain).collect())
     }
 }
 
-fn writers_of(parts: &[Part]) -> Writers {
+/// Keeps the smaller half of the objects, and each further one that is no larger than those before
+/// it together. So a byte is copied a logarithmic number of times.
+fn smallest(mut objects: Vec<(Name, usize)>) -> Vec<(Name, usize)> {
+    objects.sort_by_key(|(_, bytes)| *bytes);
+    let (mut count, mut total) = (0, 0);
+    while let Some((_, bytes)) = objects.get(count).filter(|(_, bytes)| count < SMALL_MAX / 2 || *bytes <= total) {
+        (count, total) = (count + 1, total + bytes);
+    }
+    objects.truncate(count);
+    objects.sort_unstable();
+    objects
+}
+
+pub(super) fn writers_of(parts: &[Part]) -> Writers {
     parts.iter().map(|part| part.writer().to_owned()).collect()
 }

@@ -18,7 +18,7 @@ const HASH_LEN: usize = 32;
 
 /// The name of an object with parts. It contains the objects of its chain that have lower numbers, so nobody reads those.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Name {
+pub(super) struct Name {
     /// When the chain began, in milliseconds since 1970, and random bits.
     pub(super) chain: (u64, u64),
     number: u64,
@@ -26,12 +26,12 @@ pub(crate) struct Name {
 
 impl Name {
     /// The first of a new chain.
-    pub(crate) fn fresh() -> Self {
+    pub(super) fn fresh() -> Self {
         Self { chain: (system_now_ms(), SystemWorld.random_u64()), number: 0 }
     }
 
     /// The next of the same chain.
-    pub(crate) fn next(self) -> Self {
+    pub(super) fn next(self) -> Self {
         Self { number: self.number + 1, ..self }
     }
 

@@ -10,16 +10,18 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::stored::{LOADING_CALLS, Work};
 use super::{Drive, End};
-use crate::archive::{Archive, Holder, Name, Objects};
+use crate::archive::{Archive, Holder, Objects};
 use crate::checkpoint::VaultError;
-use crate::contract;
+use crate::contract::{self, Saved};
 use crate::instance::unfit;
 use crate::lost::CallError;
 use crate::options::Lease;
 use crate::replica::LEAVE_PATIENCE;
 
-/// A save repeats the one before, and so supersedes it, unless that is longer than twice the changes and so many bytes.
-const REPEATED_BYTES_MAX: usize = 16 << 10;
+/// Listings are billed like uploads. So tidying lists the store only after this many bytes of
+/// changes or this many rounds, and otherwise just deletes the replica's own superseded objects.
+const UNLISTED_BYTES_MAX: usize = 64 << 10;
+const UNLISTED_ROUNDS_MAX: u32 = 60;
 /// After so many saves the store is tidied, although no periodic save is due.
 const UNTIDY_SAVES_MAX: u32 = 32;
 /// How many bytes of parts are joined in one go during the load.
@@ -31,7 +33,8 @@ const FAILING_PATIENCE: Duration = Duration::from_secs(1);
 /// The store of one incarnation. Dropping it ends its task.
 pub(super) struct Archived {
     archive: Arc<Archive>,
-    chain: Option<Chain>,
+    /// The version of the state from which the component's next delta starts.
+    journal_version: Option<u64>,
     errand: Option<Errand>,
     /// There may be something to delete or to merge.
     is_untidy: bool,
@@ -39,16 +42,10 @@ pub(super) struct Archived {
     is_tidying_due: bool,
     /// How many saves there were since tidying last began.
     saves: u32,
-    /// `folding.generation` at that time.
+    /// How many rounds of tidying were due since the first save after the last listing.
+    unlisted_rounds: u32,
+    /// `folding.generation` at the last listing.
     generation: u64,
-}
-
-/// Saves that each have all that changed since the same version.
-#[derive(Clone, Copy)]
-struct Chain {
-    since: u64,
-    last: Name,
-    bytes: usize,
 }
 
 /// A task that loads or tidies. It gives whether the store is tidy.
@@ -104,33 +101,22 @@ impl Drive {
         // One that started anew may have taken in more than the store has.
         if self.driver.wakes() == 0 {
             self.saved_version = self.instance.save(u64::MAX)?.version;
+            self.instance.reset_journal()?;
+            self.archived.iter_mut().for_each(|archived| archived.journal_version = Some(self.saved_version));
         }
         self.note_unread(archive.unread());
         Ok(())
     }
 
     /// How the parts that have changed are stored; none if there is nothing to do.
-    pub(super) fn append(&mut self, mut parts: Vec<contract::Part>) -> Result<Option<Work>, End> {
-        let Some(archived) = &mut self.archived else { return Ok(None) };
-        // Versions of another instance mean nothing to this one.
-        archived.chain.take_if(|_| self.saved_version == 0);
-        if parts.is_empty() {
-            return Ok(None);
-        }
-        let length =
-            |parts: &[contract::Part]| parts.iter().map(|part| part.key.len() + part.chunk.len()).sum::<usize>();
-        let (since, last) = match archived.chain.filter(|chain| chain.bytes <= 2 * length(&parts) + REPEATED_BYTES_MAX)
-        {
-            Some(chain) => {
-                parts = self.instance.save(chain.since)?.parts;
-                (chain.since, chain.last.next())
-            }
-            None => (self.saved_version, Name::fresh()),
-        };
-        archived.chain = Some(Chain { since, last, bytes: length(&parts) });
+    pub(super) fn append(&mut self, Saved { version, parts }: Saved) -> Result<Option<Work>, End> {
+        let Some(archived) = self.archived.as_mut().filter(|_| !parts.is_empty()) else { return Ok(None) };
+        // After a failed save, or a move to another instance, the delta lacks unstored changes.
+        let is_contiguous = archived.journal_version.replace(version) == Some(self.saved_version);
+        let delta = self.instance.take_journal()?.filter(|_| is_contiguous).map(shelved);
         archived.saves += 1;
         let archive = Arc::clone(&archived.archive);
-        Ok(Some(Box::pin(async move { archive.append(last, shelved(parts)).await })))
+        Ok(Some(Box::pin(async move { archive.append(shelved(parts), delta).await })))
     }
 
     /// Has tidying follow the next save that succeeds.
@@ -150,12 +136,26 @@ impl Drive {
         }
         archived.is_tidying_due = false;
         let generation = self.instance.folding_generation()?;
-        if archived.is_untidy || archived.saves > 0 || archived.generation != generation {
-            (archived.saves, archived.generation) = (0, generation);
-            let (archive, (sender, calls)) = (Arc::clone(&archived.archive), mpsc::channel(1));
-            let task = tokio::spawn(async move { archive.tidy(&Caller { calls: sender, is_loading: false }).await });
-            archived.errand = Some(Errand { task, calls });
-        }
+        let has_saved = std::mem::take(&mut archived.saves) > 0;
+        archived.unlisted_rounds += u32::from(has_saved || archived.unlisted_rounds > 0);
+        let should_list = archived.is_untidy
+            || archived.generation != generation
+            || archived.unlisted_rounds >= UNLISTED_ROUNDS_MAX
+            || archived.archive.added_bytes() >= UNLISTED_BYTES_MAX;
+        let (archive, (sender, calls)) = (Arc::clone(&archived.archive), mpsc::channel(1));
+        let task = if should_list {
+            (archived.is_untidy, archived.unlisted_rounds, archived.generation) = (false, 0, generation);
+            tokio::spawn(async move { archive.tidy(&Caller { calls: sender, is_loading: false }).await })
+        } else if has_saved {
+            tokio::spawn(async move {
+                // The loop takes the closing of the channel for the end of the task.
+                let _sender = sender;
+                archive.prune().await.map(|()| true)
+            })
+        } else {
+            return Ok(());
+        };
+        archived.errand = Some(Errand { task, calls });
         Ok(())
     }
 
@@ -166,7 +166,8 @@ impl Drive {
             Step::Done(outcome) => outcome,
         };
         let Some(archived) = &mut self.archived else { return Ok(()) };
-        (archived.errand, archived.is_untidy) = (None, outcome != Ok(true));
+        archived.errand = None;
+        archived.is_untidy |= outcome != Ok(true);
         let mut problems = archived.archive.unread();
         problems.extend(outcome.err().map(|error| VaultError(format!("outdated objects stay for now: {}", error.0))));
         if *self.storing.unread != *problems {
@@ -196,6 +197,9 @@ impl Drive {
         };
         saved?;
         self.want_tidying();
+        if let Some(archived) = self.archived.as_mut().filter(|_| is_shutdown) {
+            archived.is_untidy |= archived.archive.added_bytes() > 0;
+        }
         if !is_shutdown && objects.outage().is_some() {
             // Nothing is lost by tidying later, and the next request waits for this freeze.
             return Ok(());
@@ -229,7 +233,16 @@ impl Archived {
         let caller = Caller { calls: sender, is_loading: true };
         let task = tokio::spawn(async move { loading.load(&caller).await.map(|()| false) });
         let errand = Some(Errand { task, calls });
-        Self { archive, chain: None, errand, is_untidy: true, is_tidying_due: false, saves: 0, generation: 0 }
+        Self {
+            archive,
+            journal_version: None,
+            errand,
+            is_untidy: true,
+            is_tidying_due: false,
+            saves: 0,
+            unlisted_rounds: 0,
+            generation: 0,
+        }
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::{Drive, End, not_stored};
 use crate::broker::BoxFuture;
 use crate::checkpoint::{Vault, VaultError};
-use crate::contract::{Part, Request, Response, Saved};
+use crate::contract::{Part, Request, Response};
 use crate::lost::CallError;
 
 /// Parts on their way into the vault, and the version that they make with what it has.
@@ -179,8 +179,9 @@ impl Drive {
             self.driver.saved(true, self.clock.now());
             return Ok(());
         }
-        let Saved { version, parts } = self.instance.save(self.saved_version)?;
-        let work = if self.archived.is_some() { self.append(parts)? } else { self.store_in_vault(parts)? };
+        let saved = self.instance.save(self.saved_version)?;
+        let version = saved.version;
+        let work = if self.archived.is_some() { self.append(saved)? } else { self.store_in_vault(saved.parts)? };
         let waiting = std::mem::take(&mut self.storing.waiting);
         let answer = |outcome: Result<(), VaultError>| {
             waiting.into_iter().for_each(|waiting| drop(waiting.send(outcome.clone())));

@@ -1,0 +1,72 @@
+//! Packs consecutive small saves into one object. No I/O.
+//!
+//! Each save repeats the earlier saves of its chain and so supersedes them. That costs a few
+//! kilobytes per save, and spares every starting replica a request for each of them.
+
+use std::collections::BTreeSet;
+
+use dayfly_shelf::Part;
+
+use super::object::Name;
+
+/// The most bytes that a save repeats. Beyond that it starts a new chain.
+const REPEATED_BYTES_MAX: usize = 16 << 10;
+
+/// The latest object that a replica has tried to store.
+#[derive(Debug, Default)]
+pub(super) struct Chain {
+    last: Option<Name>,
+    /// The keys of its parts, with their chunks if the object is small enough to repeat.
+    parts: Vec<(String, Option<Vec<u8>>)>,
+}
+
+impl Chain {
+    /// Returns the name and the parts of the object that stores these changes.
+    pub(super) fn extend(&mut self, changes: Vec<Part>) -> (Name, Vec<Part>) {
+        let replaced: BTreeSet<&str> = changes.iter().filter(|it| !it.is_delta()).map(|it| &*it.key).collect();
+        let kept = std::mem::take(&mut self.parts).into_iter().filter(|(key, _)| !replaced.contains(&**key));
+        let repeated: Option<Vec<Part>> = kept.map(|(key, chunk)| Some(Part { key, chunk: chunk? })).collect();
+        let (name, mut parts) = match (self.last, repeated) {
+            (Some(last), Some(parts)) => (last.next(), parts),
+            _ => (Name::fresh(), Vec::new()),
+        };
+        parts.extend(changes);
+        let is_small = stored_bytes(&parts) <= REPEATED_BYTES_MAX;
+        self.last = Some(name);
+        self.parts = parts.iter().map(|part| (part.key.clone(), is_small.then(|| part.chunk.clone()))).collect();
+        (name, parts)
+    }
+}
+
+pub(super) fn stored_bytes(parts: &[Part]) -> usize {
+    parts.iter().map(Part::stored_bytes).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn part(key: &str, length: usize) -> Part {
+        Part { key: key.to_owned(), chunk: vec![1; length] }
+    }
+
+    #[test]
+    fn a_save_repeats_earlier_deltas_and_replaces_earlier_parts_with_its_keys() {
+        let mut chain = Chain::default();
+        let (first, _) = chain.extend(vec![part("a-delta", 1), part("b-0", 2), part("c-0", 3)]);
+        let (second, parts) = chain.extend(vec![part("a-delta", 4), part("b-0", 5)]);
+        assert_eq!(second, first.next());
+        assert_eq!(parts, [part("a-delta", 1), part("c-0", 3), part("a-delta", 4), part("b-0", 5)]);
+    }
+
+    #[test]
+    fn a_large_object_is_superseded_only_by_a_save_that_replaces_all_of_it() {
+        let mut chain = Chain::default();
+        let (first, _) = chain.extend(vec![part("a-0", REPEATED_BYTES_MAX)]);
+        let (second, _) = chain.extend(vec![part("a-0", REPEATED_BYTES_MAX)]);
+        assert_eq!(second, first.next());
+        let (third, parts) = chain.extend(vec![part("a-delta", 1)]);
+        assert_ne!(third.chain, first.chain);
+        assert_eq!(parts, [part("a-delta", 1)]);
+    }
+}
