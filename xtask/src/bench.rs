@@ -28,7 +28,9 @@ const SPIN: &str = "spin";
 const WATCHES: &str = "watches";
 /// Of a change that a view follows.
 const VIEWS: &str = "views";
-const BENCHES: [&str; 7] = [OPERATIONS, DISSEMINATION, HTTP, LAMBDA, SPIN, WATCHES, VIEWS];
+/// Of a small change beside something large.
+const COSTS: &str = "costs";
+const BENCHES: [&str; 8] = [OPERATIONS, DISSEMINATION, HTTP, LAMBDA, SPIN, WATCHES, VIEWS, COSTS];
 
 /// What the bench of HTTP compares with and loads by: programs, and Debian's packages of the same names.
 const PEERS: [&str; 3] = ["wrk", "redis-server", "webdis"];
@@ -42,7 +44,8 @@ pub struct Choice {
     /// Only benchmarks whose name contains this. Those over a RabbitMQ, which is started for them, are run if it
     /// begins with "dissemination", as in `dissemination/direct/8`, with "lambda", as in `lambda/start`, with "spin", as
     /// in `spin/cold/1MB`, or with "http"; the others if it does not, that of clients that follow a value with
-    /// "watches", and that of views with "views"; without it those of operations and of dissemination, since the others take long.
+    /// "watches", that of views with "views", and that of small changes to large data with "costs";
+    /// without it those of operations and of dissemination, since the others take long.
     #[arg(verbatim_doc_comment)]
     filter: Option<String>,
     /// Measure less, in less time.
@@ -85,8 +88,9 @@ pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &Component, 
             debian::install_servers("what the bench compares with", &PEERS.join(" "))?;
         }
         // What it runs is a program beside the bench, and optimised like it.
-        if let Some((_, program)) =
-            [(HTTP, "dayfly"), (WATCHES, "dayfly"), (SPIN, "spin-platform")].iter().find(|(name, _)| *name == bench)
+        if let Some((_, program)) = [(HTTP, "dayfly"), (WATCHES, "dayfly"), (COSTS, "dayfly"), (SPIN, "spin-platform")]
+            .iter()
+            .find(|(name, _)| *name == bench)
         {
             command::run(cargo_build(workspace, component, "bench").args(["--bin", program]))?;
         }
@@ -97,7 +101,7 @@ pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &Component, 
             Application::package_all(workspace, toolchain, component)?[0].announce_to(&mut cargo);
         }
         // It is ended when it is dropped, also if the bench fails.
-        let needs_broker = ![OPERATIONS, WATCHES, VIEWS].contains(&bench);
+        let needs_broker = ![OPERATIONS, WATCHES, VIEWS, COSTS].contains(&bench);
         let rabbitmq = needs_broker.then(|| RabbitMq::start_anew(workspace, "rabbitmq-benches")).transpose()?;
         rabbitmq.iter().for_each(|rabbitmq| rabbitmq.announce_to(&mut cargo));
         command::run(&mut cargo)?;

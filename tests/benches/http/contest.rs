@@ -1,27 +1,18 @@
-//! Who is measured, and in which order.
+//! The servers and workloads that are compared.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use dayfly_tests::client::Client;
 use dayfly_tests::node::{Node, fresh_cluster};
 use dayfly_tests::process::Process;
 use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::Extent;
-use crate::bare::Bare;
 use crate::redis::Redis;
-use crate::wrk::{Script, Seen};
+use crate::wrk::{KEYS, Script, Seen};
 
-/// How many ask at once.
+/// The numbers of concurrent clients.
 pub const CLIENTS: [u32; 3] = [1, 16, 128];
-/// The row of increments on a node with the usual settings.
-pub const USUAL: &str = "`node`, increments";
-/// The row of increments that wait for no broker.
-pub const LOCAL: &str = "`node --confirm local`, increments";
-
-/// The rows of the two ways to send that the usual one is to beat: after a fixed time, and a frame for each write.
-pub const GATHERING: &str = "`node --burst-ms 5`, increments";
-pub const APART: &str = "`node --burst-ms 0`, increments";
-/// The row of the peer.
-pub const REDIS: &str = "webdis and Redis with an append-only file, increments";
 
 /// A line of the table: the medians for each number of clients.
 #[derive(Serialize)]
@@ -30,72 +21,66 @@ pub struct Row {
     pub requests_a_second: [f64; CLIENTS.len()],
     pub latency_ms: [f64; CLIENTS.len()],
     pub processor_us: [f64; CLIENTS.len()],
-    #[serde(skip)]
-    pub rounds: [Vec<Seen>; CLIENTS.len()],
 }
 
-/// Measures all, and leaves nothing of ours running. Gives the rows, and how long the broker took for a message in each round, in
-/// milliseconds: for one that stays there, and for one that is delivered.
-pub fn run(broker: &str, redis: &Redis, extent: Extent) -> Result<(Vec<Row>, [Vec<f64>; 2])> {
-    let bare = [Bare::open(broker, false)?, Bare::open(broker, true)?];
-    let mut publish_ms = [Vec::new(), Vec::new()];
-    let (increments, gets) = (Script::increments()?, Script::gets()?);
+/// Measures every row in each round, so that changes of the machine's speed affect all alike.
+pub fn run(extent: Extent) -> Result<Vec<Row>> {
     let node = |arguments: &[&str]| {
         let node = Node::start(&fresh_cluster("http"), "a", arguments)?;
         node.await_ready()?;
         anyhow::Ok(node)
     };
-    let (usual, local) = (node(&[])?, node(&["--confirm", "local"])?);
-    let (gathering, apart) = (node(&["--burst-ms", "5"])?, node(&["--burst-ms", "0"])?);
+    let (confirmed, local) = (node(&[])?, node(&["--confirm", "local"])?);
     let up = Process::listening(&["up", "--json", "--listen", "127.0.0.1:0"])?;
-
-    let key = |url: &str| format!("{url}/v1/data/gcounter/visits");
+    let (every_second, always) = (Redis::start("everysec")?, Redis::start("always")?);
+    let default_client = |url| Script::default_client(&create_keys(url)?);
     let contestants = [
-        (USUAL, key(usual.url()), &increments),
-        (GATHERING, key(gathering.url()), &increments),
-        (APART, key(apart.url()), &increments),
-        (LOCAL, key(local.url()), &increments),
-        ("`up`, increments", key(up.url()), &increments),
-        (REDIS, redis.increment_url(), &gets),
-        ("`node`, reads", key(usual.url()), &gets),
-        ("webdis and Redis, reads", format!("{}/GET/visits", redis.url), &gets),
+        ("`node`, default clients", confirmed.url(), default_client(confirmed.url())?),
+        ("`node`, no idempotency keys", confirmed.url(), Script::increments()?),
+        ("`node --confirm local`, default clients", local.url(), default_client(local.url())?),
+        ("`node --confirm local`, no idempotency keys", local.url(), Script::increments()?),
+        ("`up`, default clients", up.url(), default_client(up.url())?),
+        ("Redis, `appendfsync everysec`", &every_second.url, Script::gets("/INCR/")?),
+        ("Redis, `appendfsync always`", &always.url, Script::gets("/INCR/")?),
+        ("`node`, reads", confirmed.url(), Script::gets("/v1/data/gcounter/")?),
+        ("Redis, reads", &every_second.url, Script::gets("/GET/")?),
     ];
     let mut seen: Vec<[Vec<Seen>; CLIENTS.len()]> = contestants.iter().map(|_| Default::default()).collect();
     for (column, clients) in CLIENTS.into_iter().enumerate() {
         for round in 0..extent.rounds {
             eprintln!("{clients} clients, round {} of {}", round + 1, extent.rounds);
-            if clients == 1 {
-                for (bare, seen) in bare.iter().zip(&mut publish_ms) {
-                    seen.push(bare.publish_ms()?);
-                }
-            }
             for ((_, url, script), seen) in contestants.iter().zip(&mut seen) {
                 seen[column].push(script.run(url, clients, extent.seconds)?);
             }
         }
     }
-    let row = |((name, ..), seen): (&(&'static str, String, &Script), [Vec<Seen>; CLIENTS.len()])| Row {
+    let row = |(name, seen): (&'static str, [Vec<Seen>; CLIENTS.len()])| Row {
         name,
         requests_a_second: seen.each_ref().map(|seen| median(seen.iter().map(|seen| seen.requests_a_second))),
         latency_ms: seen.each_ref().map(|seen| median(seen.iter().map(|seen| seen.latency_ms))),
         processor_us: seen.each_ref().map(|seen| median(seen.iter().map(|seen| seen.processor_us))),
-        rounds: seen,
     };
-    let rows = contestants.iter().zip(seen).map(row).collect();
-    for node in [usual, local, gathering, apart] {
-        node.leave()?;
-    }
+    let rows = contestants.map(|(name, ..)| name).into_iter().zip(seen).map(row).collect();
+    confirmed.leave()?;
+    local.leave()?;
     up.end()?;
-    bare.into_iter().try_for_each(Bare::close)?;
-    Ok((rows, publish_ms))
+    Ok(rows)
 }
 
-/// The row of this name.
-pub fn row<'a>(rows: &'a [Row], name: &str) -> Result<&'a Row> {
-    rows.iter().find(|row| row.name == name).with_context(|| format!("{name} was not measured"))
+/// Creates all counters, and returns the session token of the last write.
+fn create_keys(url: &str) -> Result<String> {
+    let (mut client, mut token) = (Client::new(url)?, String::new());
+    for first in (0..KEYS).step_by(500) {
+        let increment = |key| json!({"type": "gcounter", "key": format!("key-{key}"), "increment": 1});
+        let batch: Value = (first..first + 500).map(increment).collect();
+        let response = client.send("POST", "/v1/batch", &[], batch.to_string().as_bytes())?;
+        ensure!(response.status == 200, "{url} responds with {}", response.status);
+        response.header("dayfly-context").context("no session token")?.clone_into(&mut token);
+    }
+    Ok(token)
 }
 
-/// The middle one; of none, nothing.
+/// The median, or 0 without values.
 pub fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);

@@ -23,9 +23,10 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// Starts them on ports of loopback that nobody uses, with data of their own.
-    pub fn start() -> Result<Self> {
-        let folder = std::env::temp_dir().join(format!("dayfly-bench-redis-{}", std::process::id()));
+    /// Starts them on ports of loopback that nobody uses, with data of their own. `sync` is the
+    /// setting `appendfsync`.
+    pub fn start(sync: &str) -> Result<Self> {
+        let folder = std::env::temp_dir().join(format!("dayfly-bench-redis-{}-{sync}", std::process::id()));
         fs::create_dir_all(&folder)?;
         let (redis, webdis) = (free_port()?, free_port()?);
         let mut started = Self { processes: Vec::new(), folder, url: format!("http://127.0.0.1:{webdis}") };
@@ -39,6 +40,8 @@ impl Redis {
             "",
             "--appendonly",
             "yes",
+            "--appendfsync",
+            sync,
             "--dir",
         ]);
         server.arg(&started.folder);
@@ -54,10 +57,6 @@ impl Redis {
         front.arg(&settings);
         started.run(front, webdis)?;
         Ok(started)
-    }
-
-    pub fn increment_url(&self) -> String {
-        format!("{}/INCR/visits", self.url)
     }
 
     fn run(&mut self, mut command: Command, port: u16) -> Result<()> {

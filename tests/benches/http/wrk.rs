@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, Result, bail, ensure};
 
@@ -27,23 +28,50 @@ function done(summary, latency, requests)
 end
 ";
 
+/// Each request is for a random one of this many keys.
+pub const KEYS: u32 = 10_000;
+
+const INCREMENT_HEAD: &str = r"content-type: application/json\r\ncontent-length: 15\r\n";
+const INCREMENT_BODY: &str = r#"{"increment":1}"#;
+
+/// Sequenced idempotency keys. A script cannot tell connections apart, so it takes many more ids
+/// than there are clients in turn, and none has two requests in flight. Later runs continue them.
+const SEQUENCED_KEYS: &str = "
+local ids, sent, first = 1024, 0, os.time() % 1000000 * 1000
+local function next_key()
+  sent = sent + 1
+  return string.format('dayfly-seq:%024x:%d', sent % ids, first + math.floor(sent / ids))
+end
+";
+
 impl Script {
-    /// Increments, as this API has them.
+    /// Increments without an idempotency key or a session.
     pub fn increments() -> Result<Self> {
-        Self::write(
-            "increments",
-            "wrk.method = 'POST'\nwrk.headers['content-type'] = 'application/json'\nwrk.body = '{\"increment\":1}'\n",
-        )
+        Self::write("", "POST /v1/data/gcounter/", INCREMENT_HEAD, INCREMENT_BODY)
     }
 
-    /// Plain GETs.
-    pub fn gets() -> Result<Self> {
-        Self::write("gets", "")
+    /// Increments with the headers that the JavaScript and Python clients send by default.
+    pub fn default_client(token: &str) -> Result<Self> {
+        let session = format!(r"prefer: wait=5\r\ndayfly-after: {token}\r\n");
+        let headers = format!(r"{INCREMENT_HEAD}{session}idempotency-key: ' .. next_key() .. '\r\n");
+        Self::write(SEQUENCED_KEYS, "POST /v1/data/gcounter/", &headers, INCREMENT_BODY)
     }
 
-    fn write(name: &str, head: &str) -> Result<Self> {
-        let file = std::env::temp_dir().join(format!("dayfly-bench-{}-{name}.lua", std::process::id()));
-        fs::write(&file, format!("{head}{TELL}")).with_context(|| file.display().to_string())?;
+    /// GETs of a path that ends with the key.
+    pub fn gets(prefix: &str) -> Result<Self> {
+        Self::write("", &format!("GET {prefix}"), "", "")
+    }
+
+    /// `start`, `headers` and `body` are pieces of a Lua string in single quotes.
+    fn write(definitions: &str, start: &str, headers: &str, body: &str) -> Result<Self> {
+        static SCRIPTS: AtomicU32 = AtomicU32::new(0);
+        let name = format!("dayfly-bench-{}-{}.lua", std::process::id(), SCRIPTS.fetch_add(1, Ordering::Relaxed));
+        let request = format!(
+            r"'{start}key-' .. math.random(0, {KEYS} - 1) .. ' HTTP/1.1\r\nhost: localhost\r\n{headers}\r\n{body}'"
+        );
+        let (file, text) =
+            (std::env::temp_dir().join(name), format!("{definitions}function request() return {request} end{TELL}"));
+        fs::write(&file, text).with_context(|| file.display().to_string())?;
         Ok(Self(file))
     }
 

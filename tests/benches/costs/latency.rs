@@ -1,0 +1,166 @@
+//! The response times of one client's increments at a replica that has other work.
+
+use std::io::{self, Write};
+use std::net::TcpStream;
+use std::thread;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, Result, ensure};
+use dayfly_conformance::http::Answer;
+use dayfly_tests::client::Client;
+use dayfly_tests::process::Process;
+use serde_json::{Value, json};
+
+use crate::Case;
+
+pub const CASES: [Case; 7] = [
+    ("alone", 100_000, alone),
+    ("streams", 1_500, streams),
+    ("views", 100_000, views),
+    ("watcher", 15_000, |fields| watcher(fields, "")),
+    ("top-watcher", 100_000, |fields| watcher(fields, "?top=10")),
+    ("triggers", 1_000, triggers),
+    ("expiry", 100_000, expiry),
+];
+
+const COUNTER: &str = "/v1/data/gcounter/visits";
+const MAP: &str = "/v1/data/map/large";
+const BATCH: usize = 500;
+const MEASURED: Duration = Duration::from_secs(3);
+
+struct Server {
+    process: Process,
+    client: Client,
+}
+
+impl Server {
+    fn start() -> Result<Self> {
+        let limits = ["--store-mib", "1024", "--connections", "20000", "--watches", "20000"];
+        let up = ["up", "--json", "--listen", "127.0.0.1:0", "--replicas", "1"];
+        let process = Process::listening(&[up, limits].concat())?;
+        Ok(Self { client: Client::new(process.url())?, process })
+    }
+
+    fn with_map(fields: usize) -> Result<Self> {
+        let mut server = Self::start()?;
+        for first in (0..fields).step_by(BATCH) {
+            server.send("POST", MAP, &increments(first..first + BATCH))?;
+        }
+        Ok(server)
+    }
+
+    fn send(&mut self, method: &str, path: &str, body: &Value) -> Result<Answer> {
+        let headers = [("prefer".to_owned(), b"return=minimal".to_vec())];
+        let response = self.client.send(method, path, &headers, body.to_string().as_bytes())?;
+        ensure!(response.status < 300, "{method} {path}: {}", String::from_utf8_lossy(&response.body));
+        Ok(response)
+    }
+
+    fn status(&mut self) -> Result<Value> {
+        self.client.get("/v1/status")?.json()
+    }
+
+    /// Opens a stream of events and waits for its beginning.
+    fn follow(&self, path: &str, headers: &str) -> Result<TcpStream> {
+        let mut stream = TcpStream::connect(self.process.url().trim_start_matches("http://"))
+            .context("more open files may be needed: see `ulimit -n`")?;
+        write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\naccept: text/event-stream\r\n{headers}\r\n")?;
+        let mut start = [0; 12];
+        stream.peek(&mut start)?;
+        ensure!(start == *b"HTTP/1.1 200", "{path}: {}", String::from_utf8_lossy(&start));
+        Ok(stream)
+    }
+
+    /// Repeats a write for [`MEASURED`].
+    fn time(&mut self, path: &str, body: &Value) -> Result<Value> {
+        let began = Instant::now();
+        self.time_until(path, body, || began.elapsed() > MEASURED)
+    }
+
+    fn time_until(&mut self, path: &str, body: &Value, is_done: impl Fn() -> bool) -> Result<Value> {
+        let mut times = Vec::new();
+        while times.is_empty() || !is_done() {
+            let began = Instant::now();
+            self.send("POST", path, body)?;
+            times.push(began.elapsed().as_micros());
+        }
+        times.sort_unstable();
+        let mean = times.iter().sum::<u128>() / times.len() as u128;
+        Ok(json!({"mean_us": mean, "median_us": times[times.len() / 2], "max_us": times.last()}))
+    }
+}
+
+fn increments(fields: std::ops::Range<usize>) -> Value {
+    let update: serde_json::Map<_, _> =
+        fields.map(|field| (field.to_string(), json!({"type": "gcounter", "increment": 1}))).collect();
+    json!({"update": update})
+}
+
+fn alone(fields: usize) -> Result<Value> {
+    Server::with_map(fields)?.time(MAP, &increments(0..1))
+}
+
+/// Streams of other keys, each opened with a session token.
+fn streams(count: usize) -> Result<Value> {
+    let (mut server, increment) = (Server::start()?, json!({"increment": 1}));
+    let written = server.send("POST", COUNTER, &increment)?;
+    let after = format!("dayfly-after: {}\r\n", written.header("dayfly-context").context("no session token")?);
+    let streams = (0..count).map(|key| server.follow(&format!("/v1/data/gcounter/{key}"), &after));
+    let _open: Vec<TcpStream> = streams.collect::<Result<_>>()?;
+    server.time(COUNTER, &increment)
+}
+
+/// Ten views, each of one field of the map that is written.
+fn views(fields: usize) -> Result<Value> {
+    let mut server = Server::with_map(fields)?;
+    for view in 0..10 {
+        let query = json!({"from": {"prefix": "large"}, "steps": [{"sum": format!("/value/{view}/gcounter")}]});
+        server.send("PUT", &format!("/v1/views/{view}"), &query)?;
+    }
+    while server.status()?["views"]["filling"] != 0 {
+        thread::sleep(Duration::from_millis(100));
+    }
+    let times = server.time(MAP, &increments(0..1))?;
+    ensure!(server.client.get("/v1/views/0")?.json()?["value"].as_u64() > Some(1), "the view does not follow");
+    Ok(times)
+}
+
+/// One client that follows the map that is written.
+fn watcher(fields: usize, query: &str) -> Result<Value> {
+    let mut server = Server::with_map(fields)?;
+    let mut stream = server.follow(&format!("{MAP}{query}"), "")?;
+    thread::spawn(move || io::copy(&mut stream, &mut io::sink()));
+    server.time(MAP, &increments(0..1))
+}
+
+/// Triggers on the counter that is written, with thresholds that it does not reach.
+fn triggers(count: usize) -> Result<Value> {
+    let mut server = Server::start()?;
+    for trigger in 0..count {
+        let when = json!({"type": "gcounter", "key": "visits", "until": 1_000_000_000 + trigger});
+        let write = json!([{"type": "ewflag", "key": "fired", "enable": true}]);
+        server.send("PUT", &format!("/v1/triggers/{trigger}"), &json!({"when": when, "write": write}))?;
+    }
+    server.time(COUNTER, &json!({"increment": 1}))
+}
+
+/// Keys with one deadline, from before it until they are collected. The status is read meanwhile.
+fn expiry(keys: usize) -> Result<Value> {
+    let mut server = Server::start()?;
+    let deadline =
+        (SystemTime::now() + Duration::from_micros(2_000_000 + 25 * keys as u64)).duration_since(UNIX_EPOCH)?;
+    for first in (0..keys).step_by(BATCH) {
+        let set = |key: usize| json!({"type": "lwwregister", "key": key.to_string(), "set": 1, "expires_at": deadline.as_millis()});
+        server.send("POST", "/v1/batch", &(first..first + BATCH).map(set).collect())?;
+    }
+    let mut other = Client::new(server.process.url())?;
+    let collected = thread::spawn(move || {
+        while other.get("/v1/status")?.json()?["entries"].as_u64() > Some(10) {
+            thread::sleep(Duration::from_millis(500));
+        }
+        anyhow::Ok(())
+    });
+    let times = server.time_until(COUNTER, &json!({"increment": 1}), || collected.is_finished())?;
+    collected.join().expect("it does not panic")?;
+    Ok(times)
+}

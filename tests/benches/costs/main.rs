@@ -1,0 +1,31 @@
+//! What a small change costs beside something large, at two sizes: `cargo xtask bench costs`.
+
+mod bucket;
+mod latency;
+
+use anyhow::Result;
+use clap::Parser;
+use dayfly_tests::bench::Arguments;
+
+fn main() -> Result<()> {
+    let arguments = Arguments::parse();
+    let scales: &[usize] = if arguments.quick { &[1] } else { &[1, 10] };
+    for (name, size, measure) in latency::CASES.into_iter().chain(bucket::CASES) {
+        for size in scales.iter().map(|scale| scale * size) {
+            let name = format!("costs/{name}/{size}");
+            if arguments.takes(&name) {
+                let mut result = measure(size)?;
+                if arguments.json {
+                    result["case"] = name.into();
+                    println!("{result}");
+                } else {
+                    println!("{name}: {result}");
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A name, the default size, and the measurement at a given size.
+type Case = (&'static str, usize, fn(usize) -> Result<serde_json::Value>);
