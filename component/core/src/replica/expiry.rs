@@ -25,6 +25,8 @@ pub(super) struct Collector {
     suspected_ahead_ms: u64,
     /// The probe that a collection waits for, and when it began.
     waiting: Option<(Mark, Timestamp)>,
+    /// Whether that collection has made a step and has more to do.
+    is_under_way: bool,
     not_before: Timestamp,
     /// Whether the replica has loaded a checkpoint, which may be older than those of its peers.
     pub has_loaded: bool,
@@ -98,7 +100,8 @@ impl Replica {
     pub(super) fn collection_due(&self, now: Timestamp) -> Option<Timestamp> {
         if let Some((_, began)) = self.collector.waiting {
             // A clock that jumps back must not postpone the timeout.
-            return self.is_awake.then(|| if began > now { now } else { began.plus_ms(TIMEOUT_MS) });
+            let is_due = self.collector.is_under_way || began > now;
+            return self.is_awake.then(|| if is_due { now } else { began.plus_ms(TIMEOUT_MS) });
         }
         let deadline = self.store.oldest_deadline().filter(|_| self.can_decide() && !self.outage.is_on())?;
         let at = Timestamp(deadline.plus_ms(self.grace_ms(now)).0.next_multiple_of(ROUND_MS));
@@ -124,6 +127,7 @@ impl Replica {
         let is_due = self.is_due(Deadline::Collect, turn.now);
         if is_due && !self.collector.is_waiting() {
             self.collector.waiting = Some((self.barrier.mark(), turn.now));
+            self.collector.is_under_way = false;
             return self.check_inbox(turn);
         }
         let Some((mark, began)) = self.collector.waiting else { return };
@@ -132,12 +136,20 @@ impl Replica {
         if !is_sure && !is_due {
             return;
         }
-        self.collector.waiting = None;
-        self.collector.not_before = if is_sure { turn.now } else { turn.now.plus_ms(ROUND_MS) };
         // Frames that the inbox has dropped are repaired within a retention.
         let grace_ms = if is_sure { self.grace_ms(turn.now) } else { self.config.retention_ms.max(GRACE_MS) };
         let round = began.min(turn.now).0.saturating_sub(self.collector.suspected_ahead_ms) / ROUND_MS * ROUND_MS;
-        if has_drained && self.store.collect_expired(Timestamp(round.saturating_sub(grace_ms))) {
+        let horizon = Timestamp(round.saturating_sub(grace_ms));
+        let has_changed = has_drained && self.store.collect_expired(horizon);
+        let has_more = has_drained && self.store.oldest_deadline().is_some_and(|at| at <= horizon);
+        let was_under_way = std::mem::replace(&mut self.collector.is_under_way, has_more);
+        if has_more {
+            return;
+        }
+        self.collector.waiting = None;
+        self.collector.not_before = if is_sure { turn.now } else { turn.now.plus_ms(ROUND_MS) };
+        // Replicas take their steps in different orders, so only the last digest is shared.
+        if has_changed || was_under_way {
             self.recent_roots.note(self.store.root());
         }
     }

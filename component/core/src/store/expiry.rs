@@ -18,6 +18,9 @@ use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::{Expiry, is_plain, of_target, target, target_of};
 
+/// How many items or records one step of a collection handles. Clients are served between steps.
+pub(super) const COLLECTED_MAX: usize = 500;
+
 /// Identifies an item: its base cell and, in a set, its element.
 pub type ItemKey = (Cell, Vec<u8>);
 
@@ -107,10 +110,10 @@ impl Store {
         self.deadlines.pending.range((self.now().plus_ms(1), 0)..).next().map(|(at, _)| *at)
     }
 
-    /// Removes the lifetimes and sequenced keys whose deadline is at or before `horizon`. Returns
-    /// whether the state has changed.
+    /// Removes lifetimes and sequenced keys whose deadline is at or before `horizon`, up to
+    /// `COLLECTED_MAX` of each. Returns whether the state has changed.
     pub fn collect_expired(&mut self, horizon: Timestamp) -> bool {
-        let due = self.deadlines.pending.range(..=(horizon, u32::MAX));
+        let due = self.deadlines.pending.range(..=(horizon, u32::MAX)).take(COLLECTED_MAX);
         let items: BTreeSet<ItemKey> = due.map(|(_, slot)| self.item_key(EntryRef(*slot))).collect();
         let (mut gone, mut kept) = (DotSet::default(), Vec::new());
         for (cell, element) in &items {
@@ -130,18 +133,29 @@ impl Store {
         }
         kept.retain(|entry| !gone.contains(self.dot(*entry)));
         let has_changed = self.remove(gone).changed() | self.collect_sequenced_keys(horizon);
+        items.iter().for_each(|item| self.mark_outlived(item, horizon));
         let Deadlines { now, pending, outlived, emptied, .. } = &mut self.deadlines;
-        while let Some((_, slot)) = pending.first().copied().filter(|(at, _)| *at <= horizon) {
-            pending.pop_first();
-            emptied.remove(&slot);
-            outlived.insert(slot);
-        }
         // Those that an earlier collection has kept are still in `pending`.
         for EntryRef(slot) in kept.into_iter().filter(|entry| outlived.remove(&entry.0)) {
             emptied.insert(slot, *now);
             pending.insert((*now, slot));
         }
         has_changed
+    }
+
+    /// Takes the due statements and covers that a collection has left of an item out of `pending`.
+    fn mark_outlived(&mut self, (cell, element): &ItemKey, horizon: Timestamp) {
+        let Some(statements) = self.find(&cell.expiry()) else { return };
+        let left: Vec<EntryRef> = self.entries_of_element(statements, &target(cell.leaf, element)).collect();
+        for entry in left {
+            let own = Expiry::of_payload(self.payload(entry)).at;
+            let Deadlines { pending, outlived, emptied, .. } = &mut self.deadlines;
+            let at = emptied.get(&entry.0).copied().unwrap_or(own);
+            if at <= horizon && pending.remove(&(at, entry.0)) {
+                emptied.remove(&entry.0);
+                outlived.insert(entry.0);
+            }
+        }
     }
 
     /// Whether the statements and covers of an expired lifetime can be removed with these values.

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::expiry::COLLECTED_MAX;
 use super::state::{CellRef, ENTRY_BYTES, EntryRef, Store};
 use crate::ids::intervals::DotSet;
 use crate::time::Timestamp;
@@ -57,18 +58,18 @@ impl Store {
         self.records.sequenced.first().map(|(at, _)| *at)
     }
 
-    /// Removes the expired records, apart from those of sequenced keys. Returns whether there were
+    /// Removes the oldest expired records, apart from sequenced keys. Returns whether there were
     /// any.
     pub fn remove_expired_records(&mut self) -> bool {
-        let expired = self.records.expiring.range(..=(self.now(), u32::MAX));
+        let expired = self.records.expiring.range(..=(self.now(), u32::MAX)).take(COLLECTED_MAX);
         let gone: DotSet = expired.map(|(_, slot)| self.dot(EntryRef(*slot))).collect();
         self.remove(gone).changed()
     }
 
-    /// Removes the sequenced keys whose records have all expired by `horizon`. Returns whether
-    /// there were any.
+    /// Removes the oldest sequenced keys whose records have all expired by `horizon`. Returns
+    /// whether there were any.
     pub(super) fn collect_sequenced_keys(&mut self, horizon: Timestamp) -> bool {
-        let due: Vec<_> = self.records.sequenced.range(..=(horizon, u32::MAX)).copied().collect();
+        let due: Vec<_> = self.records.sequenced.range(..=(horizon, u32::MAX)).take(COLLECTED_MAX).copied().collect();
         let mut gone = Vec::new();
         for (at, slot) in due {
             let entry = self.entry(slot);

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod deletion;
+mod expiry;
 mod keys;
 #[expect(dead_code, reason = "shared with tests that use all of it")]
 #[path = "../life/mod.rs"]

@@ -1,0 +1,31 @@
+//! Many items that expire together are collected in steps.
+
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, config};
+
+const KEYS: usize = 5_000;
+
+#[test]
+fn a_mass_expiry_is_collected_in_small_steps_and_spares_extended_keys() {
+    let mut cluster = Cluster::new(2, &config());
+    let write = |key: usize, seconds: u64| json!({"type": "gcounter", "key": key.to_string(), "increment": 1, "expires_in": seconds});
+    for first in (0..KEYS).step_by(100) {
+        cluster.ok("POST", "/v1/batch", &(first..first + 100).map(|key| write(key, 5)).collect());
+    }
+    cluster.ok("POST", "/v1/batch", &(0..KEYS).step_by(100).map(|key| write(key, 600)).collect());
+    let mut counts = vec![cluster.replica(0).store().key_count()];
+    for _ in 0..60_000 {
+        cluster.pass(1);
+        counts.push(cluster.replica(0).store().key_count());
+    }
+    counts.dedup();
+    assert_eq!((counts[0], counts[counts.len() - 1]), (KEYS, KEYS / 100));
+    // A millisecond of this clock holds a tick and the calls that its frames cause.
+    assert!(counts.windows(2).all(|pair| pair[0] - pair[1] <= KEYS / 3), "{counts:?}");
+    let values = cluster.get("/v1/data")["values"].take();
+    let values: Vec<&Value> = values.as_array().unwrap().iter().map(|item| &item["value"]).collect();
+    assert_eq!(values, [&json!(2); KEYS / 100]);
+    assert_eq!(cluster.replica(0).store().root(), cluster.replica(1).store().root());
+    cluster.lives.iter().for_each(|life| life.replica.store().assert_sound());
+}
