@@ -6,6 +6,7 @@
 
 mod answer;
 mod body;
+mod cursor;
 mod gate;
 mod header;
 mod hex;
@@ -21,6 +22,7 @@ mod routes;
 mod scope;
 mod token;
 mod usage;
+mod value;
 mod view;
 
 use std::rc::Rc;
@@ -37,7 +39,7 @@ use crate::values::cell::DataType;
 pub(crate) use answer::Answer;
 pub use gate::{Gate, Pass};
 pub(crate) use header::has_already;
-pub(crate) use look::{Look, Part};
+pub(crate) use look::{Extent, Look, Part};
 pub(crate) use page::{KeysPage, MembersPage, NamesPage, ValuesPage};
 pub use token::{TOKEN_MAX_WRITERS, Token};
 pub(crate) use usage::UsageQuery;

@@ -85,6 +85,8 @@ pub enum Refusal {
     BodyTooLarge,
     /// The keys asked for have too much in them for one answer.
     AnswerTooLarge,
+    /// The value of one key exceeds the same limit.
+    ValueTooLarge,
     /// The body is not JSON by its content type.
     BadContentType,
     /// The type has no such operation.
@@ -132,7 +134,7 @@ impl Refusal {
             Self::PayloadTooLarge => (413, "payload_too_large"),
             Self::BatchTooLarge => (413, "batch_too_large"),
             Self::BodyTooLarge => (413, "body_too_large"),
-            Self::AnswerTooLarge => (413, "answer_too_large"),
+            Self::AnswerTooLarge | Self::ValueTooLarge => (413, "answer_too_large"),
             Self::BadContentType => (415, "bad_content_type"),
             Self::WrongOperation(_) => (422, "wrong_operation"),
             Self::BadValue(_) => (422, "bad_value"),
@@ -205,6 +207,9 @@ impl Refusal {
             }
             Self::BodyTooLarge => "the body takes more than 2097152 bytes; send less at a time".into(),
             Self::AnswerTooLarge => "the values take more than 4 MiB; ask for fewer keys at a time".into(),
+            Self::ValueTooLarge => {
+                "the value takes more than 4 MiB; read it in pages: begin with ?after= and pass each next as after".into()
+            }
             Self::BadContentType => "send JSON, with content-type application/json or none".into(),
             Self::NotYet => {
                 "this replica may lack writes that the request depends on, such as those in dayfly-after, or the value has \

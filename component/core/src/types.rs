@@ -11,6 +11,7 @@ mod leaf;
 pub mod map;
 pub mod once;
 pub mod operation;
+pub mod paging;
 pub mod place;
 pub mod register;
 pub mod retries;

@@ -51,6 +51,12 @@ enum Act {
         operation: u8,
         key: u8,
     },
+    /// A paged read with any cursor.
+    Page {
+        replica: u8,
+        operation: u8,
+        cursor: String,
+    },
     Batch {
         replica: u8,
         operations: [(u8, u8); 2],
@@ -174,7 +180,9 @@ impl Cluster {
         }
         self.call(index, |replica, turn| {
             let response = replica.invoke(request, turn);
-            assert!(matches!(response.status, 200 | 204 | 404 | 409 | 413 | 422 | 503), "{}", response.status);
+            let is_bad_cursor = response.status == 400 && !request.query.is_empty();
+            let is_expected = matches!(response.status, 200 | 204 | 404 | 409 | 413 | 422 | 503);
+            assert!(is_expected || is_bad_cursor, "{}", response.status);
             response.effects
         });
     }
@@ -194,6 +202,10 @@ impl Cluster {
             Act::Delete { replica, operation: which, key: name } => {
                 let path = format!("/v1/data/{}/{}", operation(which).0, key(name));
                 self.request(at(replica), &Request { method: "DELETE".into(), path, ..Request::default() });
+            }
+            Act::Page { replica, operation: which, ref cursor } => {
+                let (path, query) = (format!("/v1/data/{}/k", operation(which).0), format!("after={cursor}"));
+                self.request(at(replica), &Request { method: "GET".into(), path, query, ..Request::default() });
             }
             Act::Batch { replica, operations } => {
                 let parts = operations.map(|(which, name)| {

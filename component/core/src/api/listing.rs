@@ -8,10 +8,10 @@ use crate::api::answer::{Answer, item};
 use crate::api::page::{KeyCursor, KeysPage, ValuesPage};
 use crate::refusal::Refusal;
 use crate::store::Store;
-use crate::types::{self, map};
+use crate::types::{self, map, paging};
 use crate::values::cell::{Cell, DataType};
 
-/// An answer with values ends with the one that makes it longer than this.
+/// The most bytes of values in one response.
 pub const ANSWER_MAX_BYTES: usize = 4 << 20;
 
 /// The first cells of all keys from a cell on whose names have this prefix. It takes no time for the other leaves of maps.
@@ -65,7 +65,7 @@ impl Answer {
     pub fn values(store: &Store, page: &ValuesPage) -> Self {
         let ValuesPage { keys: KeysPage { prefix, limit, .. }, data_type, .. } = page;
         let is_asked_for = |cell: &&Cell| data_type.is_none_or(|data_type| cell.key_type == data_type);
-        let mut rest = keys(store, &page.keys.first_cell(), prefix).filter(is_asked_for);
+        let rest = keys(store, &page.keys.first_cell(), prefix).filter(is_asked_for);
         if page.counts {
             return Self::json(200, format!("{{\"count\":{}}}", rest.count()).into_bytes());
         }
@@ -75,25 +75,25 @@ impl Answer {
                 Some((cell, cell.key_type, number))
             });
             let top = map::greatest(numbers, top);
-            return Self::list(top.iter().map(|(cell, _, _)| read(store, &cell.name, cell.key_type)), None);
+            return Self::list(top.iter().map(|(cell, _, _)| listed(store, cell)), None);
         }
-        let (mut items, mut bytes, mut next) = (Vec::new(), 0, None);
-        while let Some(cell) = rest.next() {
-            bytes += items.last().map_or(0, String::len);
-            items.push(read(store, &cell.name, cell.key_type));
-            if items.len() == *limit || bytes > ANSWER_MAX_BYTES {
-                next = rest.next().map(|_| cursor(cell).to_text());
-                break;
-            }
+        let (mut items, mut bytes, mut last) = (Vec::new(), 0, None);
+        for cell in rest {
+            let item = (items.len() < *limit).then(|| listed(store, cell));
+            let Some(item) = item.filter(|item| last.is_none() || bytes + item.len() <= ANSWER_MAX_BYTES) else {
+                return Self::list(items.into_iter(), last.map(|last| cursor(last).to_text()));
+            };
+            (bytes, last) = (bytes + item.len(), Some(cell));
+            items.push(item);
         }
-        Self::list(items.into_iter(), next)
+        Self::list(items.into_iter(), None)
     }
 
     /// These keys with their values. Those that do not exist have none.
     pub fn each(store: &Store, keys: &[(String, DataType)]) -> Result<Self, Refusal> {
         let mut bytes = 0;
         let items = keys.iter().map(|(name, data_type)| {
-            let item = read(store, name, *data_type);
+            let item = read(store, name, *data_type).ok_or(Refusal::ValueTooLarge)?;
             bytes += item.len();
             if bytes > ANSWER_MAX_BYTES { Err(Refusal::AnswerTooLarge) } else { Ok(item) }
         });
@@ -116,11 +116,19 @@ impl Answer {
     }
 }
 
-/// A key with its value, if it has one.
-fn read(store: &Store, name: &str, data_type: DataType) -> String {
-    let mut value = String::new();
-    let exists = types::read(store, name, data_type, &mut value);
-    item(name, data_type, exists.then_some(&value), types::end(store, name, data_type))
+/// A key with its value, if it has one. `None` if the value is too large.
+fn read(store: &Store, name: &str, data_type: DataType) -> Option<String> {
+    let page = paging::read_first(store, name, data_type, ANSWER_MAX_BYTES);
+    page.next.is_none().then(|| item(name, data_type, page.json.as_deref(), types::end(store, name, data_type)))
+}
+
+/// A key in a listing, which a value that is too large must not interrupt.
+fn listed(store: &Store, key: &Cell) -> String {
+    read(store, &key.name, key.key_type).unwrap_or_else(|| {
+        let mut item = item(&key.name, key.key_type, None, None);
+        item.insert_str(item.len() - 1, r#","too_large":true"#);
+        item
+    })
 }
 
 #[cfg(test)]

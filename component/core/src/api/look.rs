@@ -2,9 +2,10 @@
 
 use std::ops::RangeInclusive;
 
-use crate::api::{page, query};
+use crate::api::{cursor, page, query};
 use crate::refusal::Refusal;
 use crate::types::bound::Bound;
+use crate::types::paging::Position;
 use crate::values::cell::DataType;
 use crate::values::json::{self, Json};
 
@@ -17,6 +18,7 @@ pub struct Look {
     /// It is answered only once the value has reached this.
     pub until: Option<Bound>,
     pub part: Part,
+    pub extent: Extent,
     /// A key that does not exist has the value of one without entries.
     pub or_empty: bool,
 }
@@ -32,11 +34,21 @@ pub enum Part {
     Top(usize),
 }
 
+/// Whether a read is paged.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Extent {
+    /// All of the value, or an error if it is too large.
+    #[default]
+    Whole,
+    FirstPage,
+    PageFrom(Position),
+}
+
 impl Look {
-    pub const QUERY: [&str; 3] = ["until", "fields", "top"];
+    pub const QUERY: [&str; 4] = ["until", "fields", "top", "after"];
 
     pub fn parse(text: &str, data_type: DataType) -> Result<Self, Refusal> {
-        let [until, fields, top] = query::parameters(text, Self::QUERY)?;
+        let [until, fields, top, after] = query::parameters(text, Self::QUERY)?;
         let until = until.map(|text| Bound::parse(data_type, &text)).transpose()?;
         if (fields.is_some() || top.is_some()) && data_type != DataType::Map {
             return Err(Refusal::BadRequest("only a map has fields, of which some or the top can be asked for".into()));
@@ -47,7 +59,15 @@ impl Look {
             (None, Some(text)) => Part::Top(page::number_of("top", Some(text), TOP, 10)?),
             (Some(_), Some(_)) => return Err(Refusal::BadRequest("fields and top exclude each other".into())),
         };
-        Ok(Self { until, part, or_empty: false })
+        let extent = match after.as_deref() {
+            None => Extent::Whole,
+            Some(_) if matches!(part, Part::Top(_)) => {
+                return Err(Refusal::BadRequest("after and top exclude each other".into()));
+            }
+            Some("") => Extent::FirstPage,
+            Some(text) => Extent::PageFrom(cursor::from_text(text, data_type)?),
+        };
+        Ok(Self { until, part, extent, or_empty: false })
     }
 }
 
@@ -97,6 +117,8 @@ mod tests {
             ("fields=a", DataType::GCounter),
             ("until=x", DataType::GCounter),
             ("limit=1", DataType::GCounter),
+            ("after=&top=3", DataType::Map),
+            ("after=x", DataType::OrSet),
         ] {
             assert!(Look::parse(query, data_type).is_err(), "{query}");
         }

@@ -81,6 +81,7 @@ fn parameter(name: &str, route: &Route, data_type: Option<DataType>, all: &Value
             until["content"]["application/json"]["schema"] = schema(value_and_bound(data_type).1?);
             Some(until)
         }
+        ("after", Some(data_type)) if !data_type.is_set() && !data_type.has_fields() => None,
         ("fields" | "top", Some(data_type)) if data_type != DataType::Map => None,
         _ => {
             let own = format!("{}.{name}", route.id);

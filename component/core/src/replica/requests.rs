@@ -5,8 +5,8 @@ use std::rc::Rc;
 use super::Replica;
 use super::spreading::Way;
 use crate::api::{
-    Answer, Call, ClockView, CombiningView, Kind, LeasesView, LogView, Look, MemberView, Part, RepairView, StatusView,
-    Token, TriggersView, UsageView, WriteAnswer, observed, openapi,
+    Answer, Call, ClockView, CombiningView, Extent, Kind, LeasesView, LogView, Look, MemberView, Part, RepairView,
+    StatusView, Token, TriggersView, UsageView, WriteAnswer, observed, openapi,
 };
 use crate::config::FRAME_SLACK_BYTES;
 use crate::effect::{FrameId, Route};
@@ -20,7 +20,7 @@ use crate::store::Write;
 use crate::time::{Timestamp, Turn};
 use crate::types::once::Once;
 use crate::types::operation::Operation;
-use crate::types::{self, map, rights};
+use crate::types::{self, rights};
 use crate::values::catalog::Catalog;
 use crate::values::cell::DataType;
 use crate::wire::formats::Formats;
@@ -72,6 +72,8 @@ impl Replica {
             Kind::Read { name, data_type, look } => {
                 let answer = self.read(&name, data_type, &look, turn.now)?.tagged();
                 match look.part {
+                    // It would cover writes to earlier pages that the client has not seen.
+                    Part::All if matches!(look.extent, Extent::PageFrom(_)) => answer,
                     Part::All => self.with_context(answer, (call.context, call.after), [(&*name, data_type)], turn.now),
                     // A token cannot tell a part of a map from the rest.
                     Part::Fields(_) | Part::Top(_) => answer,
@@ -126,21 +128,8 @@ impl Replica {
         if look.until.as_ref().is_some_and(|bound| !bound.is_reached(&self.store, name, data_type)) {
             return Err(Refusal::NotYet);
         }
-        let mut value = String::new();
-        let exists = match &look.part {
-            Part::All => types::read(&self.store, name, data_type, &mut value),
-            Part::Fields(fields) => map::read_fields(&self.store, name, fields, &mut value),
-            Part::Top(count) => {
-                let top = map::top(&self.store, name, *count).or(look.or_empty.then(Vec::new));
-                return Ok(Answer::top(name, &top.ok_or(Refusal::NoSuchKey)?));
-            }
-        };
-        if !exists && !look.or_empty {
-            return Err(Refusal::NoSuchKey);
-        }
-        let ends = types::end(&self.store, name, data_type);
         let locked = if data_type == DataType::BCounter { rights::locked(&self.store, name, now) } else { 0 };
-        Ok(Answer::value(name, data_type, exists.then_some(&value), ends).with_locked(locked))
+        Ok(Answer::read(&self.store, name, data_type, look)?.with_locked(locked))
     }
 
     /// Adds the `dayfly-context` of a read to its answer, unless some member would not understand it.
@@ -228,12 +217,7 @@ impl Replica {
         let after = after.or_else(|| self.last_unconfirmed(turn));
         let (name, data_type) = first.expect("a parsed write has an operation");
         let mut answer = match kind {
-            WriteAnswer::Value => {
-                let mut value = String::new();
-                let exists = types::read(&self.store, &name, data_type, &mut value);
-                let ends = types::end(&self.store, &name, data_type);
-                Answer::value(&name, data_type, exists.then_some(&value), ends)
-            }
+            WriteAnswer::Value => Answer::written(&self.store, &name, data_type),
             WriteAnswer::Minimal => Answer::no_content(),
             WriteAnswer::Batch { changes } => Answer::applied(count, changes.then_some(&changed)),
         };

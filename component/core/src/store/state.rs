@@ -295,6 +295,12 @@ impl Store {
         entries.take_while(begins_so).map(EntryRef)
     }
 
+    /// The live entries of a set's cell whose elements are not less than this.
+    pub fn entries_from<'s>(&'s self, cell: CellRef, least: &[u8]) -> impl Iterator<Item = EntryRef> + use<'s> {
+        let entries = &self.cells[cell.0 as usize].entries;
+        entries.range(self.element_place(cell, least), entries.end()).map(EntryRef)
+    }
+
     /// The least element of a set's cell that is not less than this.
     pub fn element_from(&self, cell: CellRef, least: &[u8]) -> Option<&[u8]> {
         let state = &self.cells[cell.0 as usize];

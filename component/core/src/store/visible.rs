@@ -6,6 +6,9 @@ use super::lifetime::Piece;
 use super::state::{CellRef, EntryRef, Store};
 use crate::values::cell::{Cell, DataType};
 
+/// How many expired items a count of the keys looks at.
+const EXAMINED_ITEMS_MAX: usize = 2_000;
+
 impl Store {
     /// Whether entries of this cell may be hidden. If not, reads skip all checks.
     fn may_hide(&self, cell: &Cell) -> bool {
@@ -32,11 +35,16 @@ impl Store {
         self.without_expired(cell, self.entries_of_element(cell, element))
     }
 
-    fn without_expired<'s>(
+    /// The same for the elements of a set from `least` on.
+    pub fn visible_from<'s>(&'s self, cell: CellRef, least: &[u8]) -> impl Iterator<Item = EntryRef> + use<'s> {
+        self.without_expired(cell, self.entries_from(cell, least))
+    }
+
+    fn without_expired<'s, I: Iterator<Item = EntryRef>>(
         &'s self,
         cell: CellRef,
-        entries: impl Iterator<Item = EntryRef> + 's,
-    ) -> impl Iterator<Item = EntryRef> + 's {
+        entries: I,
+    ) -> impl Iterator<Item = EntryRef> + use<'s, I> {
         let cell = self.cell_at(cell);
         let may_hide = self.may_hide(cell);
         entries.filter(move |entry| {
@@ -83,9 +91,11 @@ impl Store {
         self.cells_of_key(name, key_type).any(|(_, found)| self.is_visible(found))
     }
 
-    /// How many keys exist for reads. Takes time in proportion to the expired items still stored.
+    /// How many keys exist for reads. To bound its time it examines only the oldest expired items,
+    /// so after a mass expiry the count is too high until they are collected.
     pub fn visible_key_count(&self) -> usize {
-        let keys: BTreeSet<_> = self.cells_with_passed_deadlines().map(|cell| (&*cell.name, cell.key_type)).collect();
+        let expired = self.cells_with_passed_deadlines().take(EXAMINED_ITEMS_MAX);
+        let keys: BTreeSet<_> = expired.map(|cell| (&*cell.name, cell.key_type)).collect();
         let is_hidden =
             |(name, key_type): &(&str, _)| self.has_key(name, *key_type) && !self.has_visible_key(name, *key_type);
         self.key_count() - keys.into_iter().filter(is_hidden).count()

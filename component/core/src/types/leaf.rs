@@ -128,8 +128,7 @@ pub fn read(store: &Store, cell: CellRef, leaf: DataType, json: &mut String) -> 
         DataType::GCounter | DataType::PnCounter | DataType::BCounter | DataType::LexCounter => {
             return counter::read(store, cell, leaf, json);
         }
-        DataType::GSet | DataType::OrSet => set::read(store, cell, json),
-        DataType::RwSet | DataType::TwoPSet => set::read_remove_wins(store, cell, json),
+        DataType::GSet | DataType::OrSet | DataType::RwSet | DataType::TwoPSet => set::read(store, cell, json),
         DataType::LwwRegister => register::read_last(store, cell, json),
         DataType::MvRegister => register::read_all(store, cell, json),
         DataType::IVar => register::read_first(store, cell, json),

@@ -1,15 +1,14 @@
 //! Maps: a leaf is a cell of its own, with the path from the map's root. So fields merge by their own types, and a map
 //! costs nothing but its leaves.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use crate::ids::clock::Stamp;
 use crate::refusal::Refusal;
 use crate::store::{CellRef, Store, Write};
 use crate::types::expiry::Lasting;
-use crate::types::leaf;
 use crate::types::operation::Operation;
+use crate::types::{leaf, paging};
 use crate::values::cell::{Cell, DataType, PATH_MAX_BYTES, PATH_MAX_FIELDS};
 use crate::values::number;
 
@@ -60,53 +59,38 @@ pub(super) fn under<'s>(
     key_type: DataType,
     path: Vec<Rc<str>>,
 ) -> impl Iterator<Item = (&'s Cell, CellRef)> + use<'s> {
+    under_from(store, name, key_type, path, None)
+}
+
+/// The cells of a map under a path, without those before `start`.
+pub(super) fn under_from<'s>(
+    store: &'s Store,
+    name: &str,
+    key_type: DataType,
+    path: Vec<Rc<str>>,
+    start: Option<&Cell>,
+) -> impl Iterator<Item = (&'s Cell, CellRef)> + use<'s> {
     // The least leaf type makes this the lower end of the subtree's range.
     let from = Cell { name: name.into(), key_type, path, leaf: DataType::GCounter, generation: 0 };
-    let cells = store.cells_from(&from);
+    let cells = store.cells_from(start.map_or(&from, |start| start.max(&from)));
     cells.take_while(move |(cell, _)| {
         (&cell.name, cell.key_type) == (&from.name, from.key_type) && cell.is_under(&from.path)
     })
 }
 
 /// The cells with values, and of a counter's generations only the first, which reads as all.
-fn leaves<'s>(cells: impl Iterator<Item = (&'s Cell, CellRef)>) -> impl Iterator<Item = (&'s Cell, CellRef)> {
+pub(super) fn leaves<'s>(
+    cells: impl Iterator<Item = (&'s Cell, CellRef)>,
+) -> impl Iterator<Item = (&'s Cell, CellRef)> {
     let mut last: Option<&Cell> = None;
     cells.filter(move |(cell, _)| {
         cell.has_value() && !last.replace(cell).is_some_and(|last| cell.generation > 0 && cell.has_base(last))
     })
 }
 
-/// A map in the making: by field name, the leaves under it and the map under it.
-#[derive(Default)]
-struct Tree {
-    fields: BTreeMap<Rc<str>, Field>,
-}
-
-#[derive(Default)]
-struct Field {
-    /// Type and value as JSON.
-    leaves: Vec<(DataType, String)>,
-    map: Tree,
-}
-
-/// Appends the tree; false if the map has no leaf.
+/// Appends the map as JSON; false if it has no leaf.
 pub fn read(store: &Store, name: &str, key_type: DataType, json: &mut String) -> bool {
-    let tree = Tree::of(store, store.cells_of_key(name, key_type));
-    let exists = !tree.fields.is_empty();
-    if exists {
-        tree.render(json);
-    }
-    exists
-}
-
-/// The same of these fields alone. A map that has none of them is empty then.
-pub fn read_fields(store: &Store, name: &str, fields: &[String], json: &mut String) -> bool {
-    let exists = store.has_visible_key(name, DataType::Map);
-    if exists {
-        let cells = fields.iter().flat_map(|field| under(store, name, DataType::Map, vec![field.as_str().into()]));
-        Tree::of(store, cells).render(json);
-    }
-    exists
+    paging::render_map(store, store.cells_of_key(name, key_type), 0, json)
 }
 
 /// The types under which a field has entries. A nested map comes last.
@@ -120,20 +104,6 @@ pub fn types_of_field(store: &Store, name: &str, key_type: DataType, field: &Rc<
         types.push(cell.leaf);
     }
     types
-}
-
-/// Appends the map that these cells form below the first `depth` fields of their paths.
-pub(super) fn render<'s>(
-    store: &'s Store,
-    cells: impl Iterator<Item = (&'s Cell, CellRef)>,
-    depth: usize,
-    json: &mut String,
-) {
-    let mut tree = Tree::of(store, cells);
-    for _ in 0..depth {
-        tree = tree.fields.pop_first().map(|(_, field)| field.map).unwrap_or_default();
-    }
-    tree.render(json);
 }
 
 /// The fields of a map that hold a number, with their types and numbers, greatest first; of equal ones by name. `None`: there is no
@@ -158,53 +128,6 @@ pub fn greatest<N>(all: impl Iterator<Item = (N, DataType, String)>, count: usiz
         }
     }
     first
-}
-
-impl Tree {
-    fn of<'s>(store: &'s Store, cells: impl Iterator<Item = (&'s Cell, CellRef)>) -> Self {
-        let mut tree = Self::default();
-        for (cell, found) in leaves(cells) {
-            tree.add(store, cell, found);
-        }
-        tree
-    }
-
-    fn add(&mut self, store: &Store, cell: &Cell, found: CellRef) {
-        let mut value = String::new();
-        if !leaf::read(store, found, cell.leaf, &mut value) {
-            return;
-        }
-        let (last, way) = cell.path.split_last().expect("a map's cells have a path");
-        let inner = way.iter().fold(self, |tree, field| &mut tree.fields.entry(field.clone()).or_default().map);
-        inner.fields.entry(last.clone()).or_default().leaves.push((cell.leaf, value));
-    }
-
-    fn render(&self, json: &mut String) {
-        json.push('{');
-        for (name, field) in &self.fields {
-            separate(json);
-            json.push_str(&serde_json::Value::from(&**name).to_string());
-            json.push_str(":{");
-            for (data_type, value) in &field.leaves {
-                separate(json);
-                json.push_str(&format!("\"{}\":{value}", data_type.name()));
-            }
-            if !field.map.fields.is_empty() {
-                separate(json);
-                json.push_str("\"map\":");
-                field.map.render(json);
-            }
-            json.push('}');
-        }
-        json.push('}');
-    }
-}
-
-/// A comma, except after an opening brace.
-fn separate(json: &mut String) {
-    if !json.ends_with('{') {
-        json.push(',');
-    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use super::{leaf, map};
+use super::{leaf, map, paging};
 use crate::store::{CellRef, Store};
 use crate::values::cell::{Cell, DataType};
 
@@ -67,8 +67,8 @@ impl Place {
             return store.find_value(&self.0).is_some_and(|found| leaf::read(store, found, self.0.leaf, json));
         }
         let exists = self.exists(store);
-        if exists {
-            map::render(store, self.cells(store, fields), self.0.path.len(), json);
+        if exists && !paging::render_map(store, self.cells(store, fields), self.0.path.len(), json) {
+            json.push_str("{}");
         }
         exists
     }

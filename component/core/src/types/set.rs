@@ -45,36 +45,31 @@ pub fn remove(write: &mut Write<'_>, cell: &Cell, elements: &[String]) -> Result
 
 /// Appends the elements as an array.
 pub fn read(store: &Store, cell: CellRef, json: &mut String) {
-    let mut last = None;
     json.push('[');
-    for entry in store.visible(cell) {
-        let element = store.payload(entry);
-        // What was added concurrently has several entries, which stand side by side.
-        if last != Some(element) {
-            push_element(json, element);
-            last = Some(element);
-        }
+    for (index, element) in elements(store, cell, &[]).enumerate() {
+        json.extend([if index == 0 { "" } else { "," }, as_text(element)]);
     }
     json.push(']');
 }
 
-/// Appends the elements of which no removal is left, as an array.
-pub fn read_remove_wins(store: &Store, cell: CellRef, json: &mut String) {
-    let entries: Vec<&[u8]> = store.visible(cell).map(|entry| store.payload(entry)).collect();
-    json.push('[');
-    for same in entries.chunk_by(|a, b| a[1..] == b[1..]) {
-        if same.iter().all(|payload| payload[0] == ADDED) {
-            push_element(json, &same[0][1..]);
+/// The elements from `least` on, in order, without those of which a removal is left.
+pub(super) fn elements<'s>(store: &'s Store, cell: CellRef, least: &[u8]) -> impl Iterator<Item = &'s [u8]> + use<'s> {
+    let leaf = store.cell_at(cell).leaf;
+    let is_removal = move |payload: &[u8]| leaf.keeps_removals() && payload[0] != ADDED;
+    let mut payloads = store.visible_from(cell, least).map(|entry| store.payload(entry)).peekable();
+    iter::from_fn(move || {
+        loop {
+            let first = payloads.next()?;
+            let (element, mut is_removed) = (leaf.element(first), is_removal(first));
+            // Concurrent writes of one element leave several entries, which are adjacent.
+            while let Some(other) = payloads.next_if(|other| leaf.element(other) == element) {
+                is_removed |= is_removal(other);
+            }
+            if !is_removed {
+                return Some(element);
+            }
         }
-    }
-    json.push(']');
-}
-
-fn push_element(json: &mut String, element: &[u8]) {
-    if !json.ends_with('[') {
-        json.push(',');
-    }
-    json.push_str(as_text(element));
+    })
 }
 
 fn observed(store: &Store, cell: &Cell, element: &str) -> Vec<EntryRef> {

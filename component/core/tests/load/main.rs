@@ -7,6 +7,7 @@ mod keys;
 #[expect(dead_code, reason = "shared with tests that use all of it")]
 #[path = "../life/mod.rs"]
 mod life;
+mod paging;
 mod triggers;
 mod views;
 mod watches;

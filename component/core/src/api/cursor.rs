@@ -1,0 +1,81 @@
+//! The text of a position within a value, as `next` returns it and `after` takes it.
+//!
+//! Its parts stand between hyphens: the type, the hash or nothing, the element's beginning, and the
+//! fields of the path. All but the type are hexadecimal.
+
+use crate::api::hex;
+use crate::refusal::{Refusal, quoted};
+use crate::types::paging::{ELEMENT_PREFIX_BYTES, Position};
+use crate::values::cell::{DataType, PATH_MAX_FIELDS};
+
+pub fn to_text(position: &Position) -> String {
+    let digest = position.digest.map(|digest| hex::encode(&digest.to_be_bytes())).unwrap_or_default();
+    let fields = position.path.iter().map(|field| hex::encode(field.as_bytes()));
+    let parts = [position.leaf.name().to_owned(), digest, hex::encode(&position.element)];
+    parts.into_iter().chain(fields).collect::<Vec<_>>().join("-")
+}
+
+/// Parses a position within a key of this type.
+pub fn from_text(text: &str, key_type: DataType) -> Result<Position, Refusal> {
+    let is_within = |position: &Position| match key_type.has_fields() {
+        true => (1..=PATH_MAX_FIELDS).contains(&position.path.len()),
+        false => position.path.is_empty() && position.leaf == key_type,
+    };
+    parse(text).filter(is_within).ok_or_else(|| {
+        Refusal::BadRequest(format!("after takes the next of the previous page of this key, not {}", quoted(text)))
+    })
+}
+
+fn parse(text: &str) -> Option<Position> {
+    let mut parts = text.split('-');
+    let leaf = DataType::from_name(parts.next()?)?;
+    let digest = match hex::decode(parts.next()?)? {
+        bytes if bytes.is_empty() => None,
+        bytes => Some(u64::from_be_bytes(bytes.try_into().ok()?)),
+    };
+    let element = hex::decode(parts.next()?).filter(|element| element.len() <= ELEMENT_PREFIX_BYTES)?;
+    let field = |part| Some(String::from_utf8(hex::decode(part)?).ok()?.into());
+    Some(Position { path: parts.take(PATH_MAX_FIELDS + 1).map(field).collect::<Option<_>>()?, leaf, element, digest })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn a_position_of_another_kind_of_key_is_rejected() {
+        assert!(from_text("orset--31", DataType::OrSet).is_ok());
+        for (text, key_type) in [
+            ("orset--31", DataType::GSet),
+            ("orset--31", DataType::Map),
+            ("orset--31-61", DataType::OrSet),
+            ("orset-00-31", DataType::OrSet),
+            ("orset--31-ff", DataType::Map),
+            ("orset-", DataType::OrSet),
+        ] {
+            assert!(from_text(text, key_type).is_err(), "{text}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_position_survives_its_text(
+            path in prop::collection::vec(any::<String>(), 1..4),
+            element in prop::collection::vec(any::<u8>(), 0..ELEMENT_PREFIX_BYTES),
+            digest in any::<Option<u64>>(),
+        ) {
+            let path = path.iter().map(|field| field.as_str().into()).collect();
+            let position = Position { path, leaf: DataType::RwSet, element, digest };
+            prop_assert_eq!(from_text(&to_text(&position), DataType::Map), Ok(position));
+        }
+
+        #[test]
+        fn only_the_text_of_a_position_is_accepted(text in "(orset|map|x)?(-([0-9a-g]{2}){0,8}){0,5}") {
+            if let Ok(position) = from_text(&text, DataType::Map) {
+                prop_assert_eq!(to_text(&position), text);
+            }
+        }
+    }
+}

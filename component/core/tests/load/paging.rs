@@ -1,0 +1,143 @@
+//! A value beyond the response limit is read in pages.
+
+use dayfly_core::http::Response;
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, config, json_of, request};
+
+const LIMIT: usize = 4 << 20;
+
+fn get(cluster: &mut Cluster, target: &str) -> Response {
+    cluster.send(0, &request("GET", target, &Value::Null, &[]))
+}
+
+fn write(cluster: &mut Cluster, path: &str, operation: Value) {
+    let response = cluster.send(0, &request("POST", path, &operation, &[("prefer", "return=minimal")]));
+    assert_eq!(response.status, 204, "{}", json_of(&response));
+}
+
+fn has_context(response: &Response) -> bool {
+    response.headers.iter().any(|(name, _)| name == "dayfly-context")
+}
+
+/// Elements that differ only after more bytes than a cursor holds.
+fn element(number: usize) -> String {
+    format!("{}{number:04}", "x".repeat(50_000))
+}
+
+fn merge(value: &mut Value, page: Value) {
+    match (value, page) {
+        (Value::Array(elements), Value::Array(more)) => elements.extend(more),
+        (Value::Object(members), Value::Object(more)) => {
+            more.into_iter().for_each(|(name, member)| merge(members.entry(name).or_insert(Value::Null), member));
+        }
+        (value, page) => assert!(std::mem::replace(value, page).is_null(), "an item is on two pages"),
+    }
+}
+
+/// Follows `next` from a cursor on. `target` ends in `?` or `&`.
+fn read_pages(cluster: &mut Cluster, target: &str, cursor: &str) -> Value {
+    let (mut value, mut cursor) = (Value::Null, cursor.to_owned());
+    loop {
+        let response = get(cluster, &format!("{target}after={cursor}"));
+        let mut body = json_of(&response);
+        assert!(response.status == 200 && response.body.len() < LIMIT, "{} {}", response.status, body["error"]);
+        assert!(cursor.is_empty() || !has_context(&response), "only the first page has a context");
+        merge(&mut value, body["value"].take());
+        let Some(next) = body["next"].as_str() else { return value };
+        next.clone_into(&mut cursor);
+    }
+}
+
+fn large_set(data_type: &str) -> (Cluster, String) {
+    let (mut cluster, path) = (Cluster::new(1, &config()), format!("/v1/data/{data_type}/large"));
+    (0..100).for_each(|number| write(&mut cluster, &path, json!({"add": [element(number)]})));
+    (cluster, path)
+}
+
+#[test]
+fn a_set_beyond_the_limit_is_rejected_whole_and_read_in_pages() {
+    for data_type in ["gset", "orset", "rwset", "twopset"] {
+        let (mut cluster, path) = large_set(data_type);
+        let rejected = get(&mut cluster, &path);
+        assert_eq!((rejected.status, &json_of(&rejected)["error"]["code"]), (413, &json!("answer_too_large")));
+        assert!(json_of(&rejected)["error"]["message"].as_str().unwrap().contains("?after="));
+        assert!(has_context(&get(&mut cluster, &format!("{path}?after="))));
+        let mut expected: Vec<String> = (0..100).map(element).collect();
+        if data_type != "gset" {
+            write(&mut cluster, &path, json!({"remove": [expected.remove(20)]}));
+        }
+        assert!(read_pages(&mut cluster, &format!("{path}?"), "") == json!(expected), "{data_type}");
+    }
+}
+
+#[test]
+fn a_map_is_cut_between_fields_and_within_nested_sets_and_omits_expired_items() {
+    let (mut cluster, path) = (Cluster::new(1, &config()), "/v1/data/map/large");
+    let mut expected = json!({});
+    for number in 0..120 {
+        let (field, expires) = (format!("field-{}", number % 7), number % 11 == 0);
+        // The deadline of an element repeats it, and both must fit one frame.
+        let element = |number| if expires { "short".to_owned() } else { element(number) };
+        let (mut update, value) = match number % 3 {
+            0 => (json!({"type": "orset", "add": [element(number)]}), json!({"orset": [element(number)]})),
+            1 => (
+                json!({"type": "map", "update": {number.to_string(): {"type": "lwwregister", "set": element(number)}}}),
+                json!({"map": {number.to_string(): {"lwwregister": element(number)}}}),
+            ),
+            _ => (
+                json!({"type": "map", "update": {"\"": {"type": "map", "update": {"s": {"type": "gset", "add": [element(number)]}}}}}),
+                json!({"map": {"\"": {"map": {"s": {"gset": [element(number)]}}}}}),
+            ),
+        };
+        if expires {
+            update["expires_in"] = 1.into();
+        } else {
+            merge(&mut expected, json!({&field: value}));
+        }
+        write(&mut cluster, path, json!({"update": {field: update}}));
+    }
+    cluster.pass(2_000);
+    assert_eq!(get(&mut cluster, path).status, 413);
+    assert!(read_pages(&mut cluster, &format!("{path}?"), "") == expected);
+    let some = json!({"field-1": expected["field-1"], "field-4": expected["field-4"], "field-5": expected["field-5"]});
+    assert!(read_pages(&mut cluster, &format!("{path}?fields=field-5,field-1,absent,field-4&"), "") == some);
+}
+
+#[test]
+fn a_write_to_a_large_value_succeeds_and_returns_its_first_page() {
+    let (mut cluster, path) = large_set("orset");
+    let mut written = cluster.ok("POST", &path, &json!({"add": [element(100)]}));
+    let rest = read_pages(&mut cluster, &format!("{path}?"), written["next"].as_str().unwrap());
+    merge(&mut written["value"], rest);
+    assert!(written["value"] == json!((0..=100).map(element).collect::<Vec<_>>()));
+}
+
+#[test]
+fn a_listing_marks_a_large_value_and_goes_on() {
+    let (mut cluster, _) = large_set("orset");
+    write(&mut cluster, "/v1/data/gcounter/small", json!({"increment": 1}));
+    let listed =
+        json!([{"key": "large", "type": "orset", "too_large": true}, {"key": "small", "type": "gcounter", "value": 1}]);
+    assert_eq!(cluster.get("/v1/data")["values"], listed);
+    let read = request("POST", "/v1/read", &json!([{"type": "orset", "key": "large"}]), &[]);
+    assert_eq!(cluster.send(0, &read).status, 413);
+}
+
+#[test]
+fn a_cursor_outlives_its_element_unless_its_place_is_ambiguous() {
+    let distinct = |number: usize| format!("{number:04}{}", "x".repeat(50_000));
+    for (element, is_ambiguous) in [(distinct as fn(usize) -> String, false), (element, true)] {
+        let (mut cluster, path) = (Cluster::new(1, &config()), "/v1/data/orset/large");
+        (0..30).for_each(|number| write(&mut cluster, path, json!({"add": [element(number)]})));
+        let first = cluster.get(&format!("{path}?after="));
+        let count = first["value"].as_array().unwrap().len();
+        write(&mut cluster, path, json!({"remove": [element(count)]}));
+        let target = format!("{path}?after={}", first["next"].as_str().unwrap());
+        let second = get(&mut cluster, &target);
+        assert_eq!(second.status, if is_ambiguous { 400 } else { 200 });
+        assert!(is_ambiguous || json_of(&second)["value"] == json!((count + 1..30).map(element).collect::<Vec<_>>()));
+        cluster.ok("DELETE", path, &Value::Null);
+        assert_eq!(cluster.get(&target)["value"], json!([]));
+    }
+}
