@@ -236,7 +236,7 @@ export class DayflyError extends Error {
   constructor(code: string, message: string, details?: { status?: number; cause?: unknown });
   /**
    * A code of the HTTP API, or `unreachable`, `timeout`, `aborted`, `incomplete`, `bad_answer`,
-   * `session_lost`, `client_error`.
+   * `session_lost`, `client_error`, `value_unread`.
    */
   code: string;
   status: number | undefined;

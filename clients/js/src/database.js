@@ -124,6 +124,11 @@ export class Dayfly {
     checkOptions(options, CALL_OPTIONS);
     // These are most needed from a replica that lags.
     const admin = path === "/v1/status" || path === "/v1/members";
-    return (await this.#transport.send({ path: path + query(filter), admin }, options)).json;
+    const { json } = await this.#transport.send({ path: path + query(filter), admin }, options);
+    for (const entry of json.values?.filter((it) => it.too_large) ?? []) {
+      entry.value = await this[entry.type](entry.key).get(options);
+      delete entry.too_large;
+    }
+    return json;
   }
 }

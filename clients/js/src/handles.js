@@ -1,8 +1,9 @@
 // A handle names one key and has the operations of its type. It holds no data.
 
-import { checkOptions } from "./error.js";
+import { checkOptions, DayflyError } from "./error.js";
 import { stringify } from "./json.js";
-import { CALL_OPTIONS, query, segment, WRITE_OPTIONS } from "./transport.js";
+import { readRest, readWhole } from "./pages.js";
+import { CALL_OPTIONS, segment, WRITE_OPTIONS } from "./transport.js";
 import { watch, WATCH_OPTIONS } from "./watch.js";
 
 /** The context of a read that saw nothing. An answer 404 has none. */
@@ -49,7 +50,7 @@ class Handle {
 
   _ask(parameters, options = {}) {
     checkOptions(options, CALL_OPTIONS);
-    return this.#transport.send({ path: this.#path + query(parameters), until: "until" in parameters }, options);
+    return readWhole(this.#transport, this.#path, parameters, options);
   }
 
   async _write(operation, argument, options = {}) {
@@ -59,6 +60,12 @@ class Handle {
     const body = toWire({ [operation]: argument, expiresIn, expiresAt });
     const request = { method: "POST", path: this.#path, body, write: true, prefer: minimal && "return=minimal" };
     const { json } = await this.#transport.send(request, options);
+    try {
+      await readRest(this.#transport, this.#path, json, {}, { signal: options.signal, deadlineMs: options.deadlineMs });
+    } catch (cause) {
+      const error = new DayflyError("value_unread", `the write was applied, but its value was not read: ${cause}`, { cause });
+      throw Object.assign(error, { outcome: "unknown" });
+    }
     return minimal ? undefined : this.#value(json);
   }
 

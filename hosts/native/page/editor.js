@@ -91,7 +91,8 @@ function select(type, key, delayMs = 0) {
 
 function show({ values: [first] }, state) {
   const entry = first?.key === current.key ? first : undefined;
-  const text = entry ? layOut(entry.value) : "This key does not exist.";
+  const absent = entry ? "This value has more than 4 MiB. Read it with dayfly get." : "This key does not exist.";
+  const text = entry && !entry.too_large ? layOut(entry.value) : absent;
   const more = text.length - SHOWN_CHARS_MAX;
   setText("value", more > 0 ? `${text.slice(0, SHOWN_CHARS_MAX)}\n… and ${more} more characters` : text);
   const expiry = entry?.expires_at && `expires ${new Date(Number(entry.expires_at)).toLocaleString()}`;

@@ -12,9 +12,10 @@ import httpx
 from ._cluster import Cluster, Request, Settings
 from ._definitions import Trigger, View
 from ._drivers import Asyncio, Blocking, Emit, Plan, StreamPlan, T
-from ._handles import Handle, Handles
+from ._handles import Handle, Handles, segment
 from ._loss import LossDetector
 from ._methods import M, call, stream
+from ._pages import read_pages
 from ._retries import Requester
 from ._session import Session
 from ._values import (
@@ -97,7 +98,7 @@ class _Database(Handles[M]):
         self, prefix: str = "", *, type: str | None = None, after: str | None = None, limit: int = 100
     ) -> Plan[Page]:
         """One page of `items`."""
-        return to_page((yield from self._requester.send(_listing(prefix, type, after=after, limit=limit))).body)
+        return to_page((yield from self._list(_listing(prefix, type, after=after, limit=limit))))
 
     @call
     def top(self, count: int, prefix: str = "", *, type: str | None = None) -> Plan[list[Item]]:
@@ -141,9 +142,18 @@ class _Database(Handles[M]):
         """The status of one replica, even if it lacks the session's writes."""
         return (yield from self.with_session()._requester.send(Request("GET", "/v1/status"))).body
 
+    def _list(self, request: Request) -> Plan[dict[str, Any]]:
+        """Returns one page of a listing, with the values that it omits because of their size."""
+        body = (yield from self._requester.send(request)).body
+        for item in body.get("values", []):
+            if item.get("too_large"):
+                path = f"/v1/data/{item['type']}/{segment(item['key'])}"
+                item["value"] = (yield from read_pages(self._requester, path)).body.get("value")
+        return body
+
     def _pages(self, request: Request, name: str, convert: Callable[[Any], T]) -> StreamPlan[T]:
         while True:
-            body = (yield from self._requester.send(request)).body
+            body = yield from self._list(request)
             for entry in body[name]:
                 yield Emit(convert(entry))
             if not body.get("next"):

@@ -6,9 +6,11 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Generic
 from urllib.parse import quote
 
-from ._cluster import Request, check_seconds
+from ._cluster import Answer, Request, check_seconds
 from ._drivers import Plan, StreamPlan, T
+from ._errors import OutcomeUnknown
 from ._methods import Bound, M, call, stream, write
+from ._pages import read_rest, read_whole
 from ._values import Item, Operation, Reading, RequestOptions, V, WriteOptions, as_part, to_json
 
 if TYPE_CHECKING:
@@ -33,15 +35,15 @@ class Handle(Bound[M], Generic[M, V]):
     @call
     def get(self) -> Plan[V]:
         """The value."""
-        return self._value((yield from self._requester.send(Request("GET", self._path))).body)
+        return (yield from self._read_value(self._requester.send(Request("GET", self._path))))
 
     @call
     def read(self) -> Plan[Reading[V]]:
         """The value, whether the key exists, when it expires, and the context for `observed`."""
         # Unlike a 404, this answer has a context even if the key does not exist.
         request = Request("POST", "/v1/read", body=to_json([{"type": self.type, "key": self.key}]))
-        answer = yield from self._requester.send(request)
-        [item] = answer.body["values"]
+        answer = yield from read_whole(self._requester, self._path, self._requester.send(request))
+        [item] = answer.body.get("values", [answer.body])
         return Reading(self._value(item), "value" in item, answer.headers.get("dayfly-context"), item.get("expires_at"))
 
     @call
@@ -50,7 +52,7 @@ class Handle(Bound[M], Generic[M, V]):
         timeout = self._requester.cluster.deadline if timeout is None else timeout
         check_seconds("timeout", timeout)
         bound = _listed(bound) if isinstance(self, GSet) else bound
-        return self._value((yield from self._requester.until(self._path, bound, timeout)).body)
+        return (yield from self._read_value(self._requester.until(self._path, bound, timeout)))
 
     @stream
     def watch(self) -> StreamPlan[V]:
@@ -71,7 +73,15 @@ class Handle(Bound[M], Generic[M, V]):
             yield from self._requester.write(Request("DELETE", self._path), operation.options)
             return None
         request = Request("POST", self._path, body=to_json(operation.body))
-        return self._value((yield from self._requester.write(request, operation.options)).body)
+        body = (yield from self._requester.write(request, operation.options)).body
+        try:
+            yield from read_rest(self._requester, self._path, body)
+        except Exception as error:
+            raise OutcomeUnknown(f"the write was applied, but its value was not read: {error}") from error
+        return self._value(body)
+
+    def _read_value(self, attempt: Plan[Answer], fields: str | None = None) -> Plan[V]:
+        return self._value((yield from read_whole(self._requester, self._path, attempt, fields)).body)
 
     def _value(self, body: Mapping[str, V]) -> V:
         value = body.get("value")
@@ -158,8 +168,9 @@ class Map(Handle[M, Fields]):
     @call
     def fields(self, names: Iterable[str]) -> Plan[Fields]:
         """These fields alone."""
-        request = Request("GET", self._path, {"fields": to_json(_listed(names))})
-        return self._value((yield from self._requester.send(request)).body)
+        fields = to_json(_listed(names))
+        attempt = self._requester.send(Request("GET", self._path, {"fields": fields}))
+        return (yield from self._read_value(attempt, fields))
 
     @call
     def top(self, count: int) -> Plan[list[Item]]:

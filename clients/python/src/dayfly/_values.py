@@ -113,7 +113,7 @@ def to_json(value: object) -> str:
 
 
 def to_item(item: dict[str, Any]) -> Item:
-    return Item(item["key"], item["type"], item["value"], item.get("expires_at"))
+    return Item(item["key"], item["type"], item.get("value"), item.get("expires_at"))
 
 
 def to_page(body: dict[str, Any]) -> Page:

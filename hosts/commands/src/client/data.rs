@@ -12,7 +12,7 @@ use super::arguments::{AskArgs, ClusterArgs, ContextArgs};
 use super::exact::Exact;
 use super::server::{Answer, Ask, Server};
 use super::text::escaped;
-use super::{Failure, operation, path};
+use super::{Failure, operation, paging, path};
 
 const GET_HELP: &str = "\
 A counter, flag or register is printed as one line, a set as one element a line (an mvregister: one value a line), a
@@ -228,19 +228,25 @@ pub fn read(path: &str, args: &ReadArgs) -> anyhow::Result<()> {
     let wait = args.wait.map(Duration::from_secs);
     let cluster = &args.ask.cluster;
     let server = Server::new(&ClusterArgs { timeout: cluster.timeout + wait.unwrap_or_default(), ..cluster.clone() })?;
-    let path = path::with_query(path, &[("until", args.until.clone())]);
-    let ask = Ask { method: "GET", path: &path, after: args.ask.after.as_deref(), wait, ..Ask::default() };
-    let answer = match server.ask_patiently(ask, false) {
+    let (target, after) = (path::with_query(path, &[("until", args.until.clone())]), args.ask.after.as_deref());
+    let ask = Ask { method: "GET", path: &target, after, wait, ..Ask::default() };
+    let answered = match server.ask_patiently(ask, false) {
         Err(Failure::Refused(absent)) if absent.status == 404 && wait.is_some() => {
             match server.ask_patiently(Ask { unless: Some(ABSENT), ..ask }, false) {
                 // It still does not exist.
                 Err(Failure::Refused(refusal)) if refusal.status == 304 => return Err(Failure::Refused(absent).into()),
-                answered => answered?,
+                answered => answered,
             }
+        }
+        answered => answered,
+    };
+    let answer = match answered {
+        Err(Failure::Refused(refusal)) if refusal.status == 413 && path.starts_with("/v1/data/") => {
+            server.read(&format!("{path}?after="), after)?
         }
         answered => answered?,
     };
-    print(&answer, args.print.json, None)
+    print(&answer, &paging::complete(&server, path, after, &answer)?, args.print.json, None)
 }
 
 /// Runs `dayfly update`.
@@ -255,7 +261,10 @@ pub fn update(args: &UpdateArgs) -> anyhow::Result<()> {
         None => operation,
     };
     let (answer, token) = args.write.send(&server, "POST", &args.key.path(), Some(&operation))?;
-    print(&answer, args.write.print.json, token.as_deref())
+    // The write is applied, whatever becomes of the further pages.
+    let body = paging::complete(&server, &args.key.path(), answer.context.as_deref(), &answer);
+    let body = body.map_err(|failure| Failure::Unanswered(failure.to_string()))?;
+    print(&answer, &body, args.write.print.json, token.as_deref())
 }
 
 /// Runs `dayfly delete`.
@@ -275,8 +284,7 @@ struct Keyed<'a> {
     locked: Option<u64>,
 }
 
-fn print(answer: &Answer, json: bool, context: Option<&str>) -> anyhow::Result<()> {
-    let body = answer.text()?;
+fn print(answer: &Answer, body: &str, json: bool, context: Option<&str>) -> anyhow::Result<()> {
     let foreign = |_| Failure::Foreign(format!("HTTP status {}, without a value", answer.status));
     let keyed: Keyed<'_> = serde_json::from_str(body).map_err(foreign)?;
     let mut out = io::stdout().lock();

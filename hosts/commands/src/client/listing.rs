@@ -20,6 +20,9 @@ const KEYS_PAGE: u64 = 1000;
 /// How wide the column of types is, in characters: the longest is `maxregister`.
 const TYPE_CHARS: usize = 11;
 
+/// Stands for a value that a listing omits.
+const TOO_LARGE: &str = "(more than 4 MiB: use dayfly get)";
+
 const KEYS_HELP: &str = "\
 Keys are listed in the order of their names, then types.
 
@@ -115,7 +118,7 @@ pub fn keys(args: &KeysArgs) -> anyhow::Result<()> {
     let type_cell = |row: &Row| format!("{:TYPE_CHARS$}", cell(row, "type"));
     let next = if args.values {
         // A text keeps its quotes, so that it is not taken for a number.
-        let value = |row: &Row| text::printable(row.get("value").map_or("", |value| value.get()));
+        let value = |row: &Row| text::printable(row.get("value").map_or(TOO_LARGE, |value| value.get()));
         listing.print(path, ["TYPE", "KEY", "VALUE"], |row| [type_cell(row), cell(row, "key"), value(row)])?
     } else {
         listing.print(path, ["TYPE", "KEY"], |row| [type_cell(row), cell(row, "key")])?

@@ -9,6 +9,7 @@ pub mod exact;
 pub mod failure;
 pub mod listing;
 pub mod operation;
+pub mod paging;
 pub mod path;
 pub mod refusal;
 pub mod server;

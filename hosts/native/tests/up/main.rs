@@ -5,6 +5,7 @@ mod cluster;
 mod exposition;
 mod found;
 mod http;
+mod large_values;
 mod memory_only;
 mod metrics_page;
 mod short_lives;

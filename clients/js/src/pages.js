@@ -1,0 +1,35 @@
+// Reads a set or a map that is too large for one response, page by page.
+
+import { query } from "./transport.js";
+
+/** Reads a key. The response has the whole value, and the headers of the first page. */
+export async function readWhole(transport, path, parameters, options) {
+  const send = (more) =>
+    transport.send({ path: path + query({ ...parameters, ...more }), until: "until" in parameters }, options);
+  try {
+    return await send({});
+  } catch (error) {
+    if (/** @type {any} */ (error)?.code !== "answer_too_large") throw error;
+  }
+  const first = await send({ after: "" });
+  await readRest(transport, path, first.json, { fields: parameters.fields }, options);
+  return first;
+}
+
+/** Adds the following pages, if there are any, to the body of a response. */
+export async function readRest(transport, path, body, parameters, options) {
+  while (body?.next) {
+    const { json } = await transport.send({ path: path + query({ ...parameters, after: body.next }) }, options);
+    merge(body.value, json.value);
+    body.next = json.next;
+  }
+}
+
+function merge(value, page) {
+  if (Array.isArray(value)) return page.forEach((element) => value.push(element));
+  for (const [name, member] of Object.entries(page)) {
+    if (Object.hasOwn(value, name)) merge(value[name], member);
+    // An assignment would lose a field named `__proto__`.
+    else Object.defineProperty(value, name, { value: member, enumerable: true, writable: true, configurable: true });
+  }
+}

@@ -1,0 +1,28 @@
+//! The commands print all of a value that takes several responses.
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+
+use super::cluster::Cluster;
+
+#[test]
+fn get_and_update_print_a_set_beyond_the_response_limit() {
+    let cluster = Cluster::start(&["--replicas", "1"]);
+    let mut elements: Vec<String> = (0..80).map(|number| format!("{number:02}{}", "x".repeat(60_000))).collect();
+    for element in &elements {
+        let add = json!([{"type": "orset", "key": "large", "add": [element]}]);
+        assert_eq!(cluster.send("POST", "/v1/batch", &add).status, 200);
+    }
+    assert_eq!(cluster.get("/v1/data/orset/large").status, 413);
+    let printed = |arguments: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_dayfly"));
+        command.args(arguments).arg("--json").env("DAYFLY_URL", format!("http://{}", cluster.address));
+        let output = command.output().expect("it runs");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        serde_json::from_slice::<Value>(&output.stdout).expect("it is JSON")
+    };
+    assert!(printed(&["get", "orset", "large"]) == json!({"key": "large", "type": "orset", "value": elements}));
+    elements.push("last".to_owned());
+    assert!(printed(&["update", "orset", "large", "add", "last"])["value"] == json!(elements));
+}
