@@ -63,8 +63,8 @@ class Handle {
     try {
       await readRest(this.#transport, this.#path, json, {}, { signal: options.signal, deadlineMs: options.deadlineMs });
     } catch (cause) {
-      const error = new DayflyError("value_unread", `the write was applied, but its value was not read: ${cause}`, { cause });
-      throw Object.assign(error, { outcome: "unknown" });
+      const message = `the write was applied, but its value was not read: ${cause}`;
+      throw Object.assign(new DayflyError("value_unread", message, { cause }), { outcome: "unknown" });
     }
     return minimal ? undefined : this.#value(json);
   }

@@ -23,8 +23,7 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// Starts them on ports of loopback that nobody uses, with data of their own. `sync` is the
-    /// setting `appendfsync`.
+    /// Starts them on free loopback ports with an empty database. `sync` sets `appendfsync`.
     pub fn start(sync: &str) -> Result<Self> {
         let folder = std::env::temp_dir().join(format!("dayfly-bench-redis-{}-{sync}", std::process::id()));
         fs::create_dir_all(&folder)?;

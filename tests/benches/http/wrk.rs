@@ -34,8 +34,8 @@ pub const KEYS: u32 = 10_000;
 const INCREMENT_HEAD: &str = r"content-type: application/json\r\ncontent-length: 15\r\n";
 const INCREMENT_BODY: &str = r#"{"increment":1}"#;
 
-/// Sequenced idempotency keys. A script cannot tell connections apart, so it takes many more ids
-/// than there are clients in turn, and none has two requests in flight. Later runs continue them.
+/// Sequenced idempotency keys. A script does not know its connection, so it cycles through many
+/// more ids than there are clients, and none has two requests in flight. Later runs continue them.
 const SEQUENCED_KEYS: &str = "
 local ids, sent, first = 1024, 0, os.time() % 1000000 * 1000
 local function next_key()

@@ -148,7 +148,7 @@ impl Store {
         let Some(statements) = self.find(&cell.expiry()) else { return };
         let left: Vec<EntryRef> = self.entries_of_element(statements, &target(cell.leaf, element)).collect();
         for entry in left {
-            let own = Expiry::of_payload(self.payload(entry)).at;
+            let own = self.deadline_of(entry.0);
             let Deadlines { pending, outlived, emptied, .. } = &mut self.deadlines;
             let at = emptied.get(&entry.0).copied().unwrap_or(own);
             if at <= horizon && pending.remove(&(at, entry.0)) {
@@ -223,7 +223,7 @@ impl Store {
             let (statements, target) = (CellRef(self.table.get(slot).cell), target(key.0.leaf, &key.1));
             for other in self.entries_of_element(statements, &target).collect::<Vec<_>>() {
                 if self.deadlines.outlived.remove(&other.0) {
-                    let at = Expiry::of_payload(self.payload(other)).at;
+                    let at = self.deadline_of(other.0);
                     self.deadlines.pending.insert((at, other.0));
                 }
             }

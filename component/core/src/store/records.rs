@@ -87,7 +87,7 @@ impl Store {
         self.remove(DotSet::from_iter(gone)).changed()
     }
 
-    fn deadline_of(&self, slot: u32) -> Timestamp {
+    pub(super) fn deadline_of(&self, slot: u32) -> Timestamp {
         Expiry::of_payload(self.payload(EntryRef(slot))).at
     }
 

@@ -289,10 +289,8 @@ impl Store {
 
     /// The live entries of a set's cell whose elements begin so.
     pub fn entries_with<'a>(&'a self, cell: CellRef, begin: &'a [u8]) -> impl Iterator<Item = EntryRef> + 'a {
-        let state = &self.cells[cell.0 as usize];
-        let entries = state.entries.range(self.element_place(cell, begin), state.entries.end());
-        let begins_so = |slot: &u32| state.cell.leaf.element(&self.table.get(*slot).payload).starts_with(begin);
-        entries.take_while(begins_so).map(EntryRef)
+        let leaf = self.cell_at(cell).leaf;
+        self.entries_from(cell, begin).take_while(move |entry| leaf.element(self.payload(*entry)).starts_with(begin))
     }
 
     /// The live entries of a set's cell whose elements are not less than this.
@@ -303,9 +301,8 @@ impl Store {
 
     /// The least element of a set's cell that is not less than this.
     pub fn element_from(&self, cell: CellRef, least: &[u8]) -> Option<&[u8]> {
-        let state = &self.cells[cell.0 as usize];
-        let slot = state.entries.range(self.element_place(cell, least), state.entries.end()).next()?;
-        Some(state.cell.leaf.element(&self.table.get(slot).payload))
+        let entry = self.entries_from(cell, least).next()?;
+        Some(self.cell_at(cell).leaf.element(self.payload(entry)))
     }
 
     /// A writer's live entries from one sequence number to another.

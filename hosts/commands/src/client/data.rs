@@ -230,21 +230,21 @@ pub fn read(path: &str, args: &ReadArgs) -> anyhow::Result<()> {
     let server = Server::new(&ClusterArgs { timeout: cluster.timeout + wait.unwrap_or_default(), ..cluster.clone() })?;
     let (target, after) = (path::with_query(path, &[("until", args.until.clone())]), args.ask.after.as_deref());
     let ask = Ask { method: "GET", path: &target, after, wait, ..Ask::default() };
-    let answered = match server.ask_patiently(ask, false) {
+    let outcome = match server.ask_patiently(ask, false) {
         Err(Failure::Refused(absent)) if absent.status == 404 && wait.is_some() => {
             match server.ask_patiently(Ask { unless: Some(ABSENT), ..ask }, false) {
                 // It still does not exist.
                 Err(Failure::Refused(refusal)) if refusal.status == 304 => return Err(Failure::Refused(absent).into()),
-                answered => answered,
+                outcome => outcome,
             }
         }
-        answered => answered,
+        outcome => outcome,
     };
-    let answer = match answered {
+    let answer = match outcome {
         Err(Failure::Refused(refusal)) if refusal.status == 413 && path.starts_with("/v1/data/") => {
             server.read(&format!("{path}?after="), after)?
         }
-        answered => answered?,
+        outcome => outcome?,
     };
     print(&answer, &paging::complete(&server, path, after, &answer)?, args.print.json, None)
 }
