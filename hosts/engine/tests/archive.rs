@@ -54,6 +54,12 @@ impl Store {
         self.0.lock().expect("nobody panicked")
     }
 
+    /// The uploaded bytes and billed requests since the last call.
+    fn take_traffic(&self) -> (usize, usize) {
+        let mut state = self.state();
+        (std::mem::take(&mut state.uploaded_bytes), std::mem::take(&mut state.billed_requests))
+    }
+
     async fn request<T>(&self, work: impl FnOnce(&mut State) -> T) -> Result<T, VaultError> {
         let fate = self.state().chance.as_mut().map(|chance| (chance.next_f64() * 100.0) as u64);
         if let Some(fate) = fate {
@@ -222,11 +228,11 @@ async fn uploads_and_requests_follow_the_changes_and_not_the_state() {
     let store = Arc::new(Store::default());
     let replica = start_with(&store, |options| options.save_every_ms = 0).await;
     fill(&replica).await;
-    let before = (store.state().uploaded_bytes, store.state().billed_requests);
+    store.take_traffic();
     for _ in 0..WRITES {
         assert_eq!(increment(&replica).await, 200);
     }
-    let (bytes, requests) = (store.state().uploaded_bytes - before.0, store.state().billed_requests - before.1);
+    let (bytes, requests) = store.take_traffic();
     assert!(bytes < WRITES * 12_000 && requests < WRITES * 11 / 10, "{bytes} bytes in {requests} requests");
     replica.leave().await;
     assert!(store.state().content.len() < 40, "{} objects", store.state().content.len());

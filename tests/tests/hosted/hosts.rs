@@ -298,12 +298,15 @@ fn a_write_that_reaches_two_replicas_of_a_local_cluster_at_once_counts_once() ->
 #[test]
 fn a_write_that_reaches_several_hosts_at_once_counts_once() -> Result<()> {
     let (cluster, state) = (fresh_cluster("repeats"), StateFolder::new()?);
-    let node = Node::start(&cluster, "a", &[])?;
+    // Each host delays its frames, so that the others apply the request too, even after a cold start.
+    let delay_ms = "500";
+    let node = Node::start(&cluster, "a", &["--burst-ms", delay_ms])?;
     node.await_ready()?;
-    let platform = Platform::start(Settings::of(&cluster));
+    let variables = vec![("DAYFLY_BURST_MS".into(), delay_ms.into())];
+    let platform = Platform::start(Settings { variables, ..Settings::of(&cluster) });
     platform.wake_at_once(1, 900)?;
     let function = Front::listen(&platform, "127.0.0.1:0".parse()?)?;
-    let spin = Application::start(application::Platform::Ours, &cluster, &state, &[])?;
+    let spin = Application::start(application::Platform::Ours, &cluster, &state, &[("burst_ms", delay_ms)])?;
     spin.begin_linger(300)?;
     spin.await_filled()?;
     repeats::count_once(&[node.url(), &function.url()], "node-function")?;

@@ -5,9 +5,8 @@ use serde_json::json;
 use super::process::{Process, fresh_cluster, wait_for};
 use super::{Cleanup, VISITS, node};
 
-const MANY: &str = "/v1/data/orset/many";
 /// Elements, and how many of them a request names.
-const ELEMENTS: usize = 400_000;
+const ELEMENTS: usize = 900_000;
 const AT_ONCE: usize = 2_000;
 
 fn resident_mib(process: &Process) -> u64 {
@@ -29,7 +28,9 @@ fn a_node_gives_back_the_memory_of_what_was_deleted() {
     for operation in ["add", "remove"] {
         for first in (0..ELEMENTS).step_by(AT_ONCE) {
             let elements: Vec<String> = (first..first + AT_ONCE).map(|at| format!("element {at}")).collect();
-            assert_eq!(process.send("POST", MANY, &json!({ operation: elements })).status, 200);
+            // A batch does not return the value, so only the store takes memory.
+            let batch = json!([{ "type": "orset", "key": "many", operation: elements }]);
+            assert_eq!(process.send("POST", "/v1/batch", &batch).status, 200);
             full_mib = full_mib.max(resident_mib(&process));
         }
     }
