@@ -249,7 +249,7 @@ impl Drive {
             stored_whole: false,
             storing: Storing::default(),
             archived: None,
-            watches: Watches::default(),
+            watches: Watches::new(),
             calls: JoinSet::new(),
         };
         drive.take(effects);
@@ -282,10 +282,10 @@ impl Drive {
         loop {
             self.carry_out().await?;
             self.tidy_if_due()?;
-            self.tell_watchers()?;
+            self.notify_watchers()?;
             self.begin_calls()?;
             self.save_if_awaited()?;
-            self.watches.release();
+            self.watches.release(&self.attachment.name);
             self.tell();
             if !self.driver.is_waking() && !self.driver.is_parting() {
                 self.answer_waiting();
@@ -524,6 +524,7 @@ impl Drive {
 
     fn forget_former_life(&mut self) {
         self.forget_stored();
+        self.watches.reset_sessions();
         // The ids of its calls may be given again.
         self.calls = JoinSet::new();
     }

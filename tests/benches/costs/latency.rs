@@ -13,9 +13,10 @@ use serde_json::{Value, json};
 
 use crate::Case;
 
-pub const CASES: [Case; 7] = [
+pub const CASES: [Case; 8] = [
     ("alone", 100_000, alone),
-    ("streams", 1_500, streams),
+    ("streams", 1_500, |count| streams(count, |key| format!("/v1/data/gcounter/{key}"))),
+    ("prefix-streams", 1_500, |count| streams(count, |key| format!("/v1/data?prefix={key}:"))),
     ("views", 100_000, views),
     ("watcher", 15_000, |fields| watcher(fields, "")),
     ("top-watcher", 100_000, |fields| watcher(fields, "?top=10")),
@@ -26,7 +27,7 @@ pub const CASES: [Case; 7] = [
 const COUNTER: &str = "/v1/data/gcounter/visits";
 const MAP: &str = "/v1/data/map/large";
 const BATCH: usize = 500;
-const MEASURED: Duration = Duration::from_secs(3);
+const MEASURED: Duration = Duration::from_secs(5);
 
 struct Server {
     process: Process,
@@ -101,11 +102,11 @@ fn alone(fields: usize) -> Result<Value> {
 }
 
 /// Streams of other keys, each opened with a session token.
-fn streams(count: usize) -> Result<Value> {
+fn streams(count: usize, path_of: fn(usize) -> String) -> Result<Value> {
     let (mut server, increment) = (Server::start()?, json!({"increment": 1}));
     let written = server.send("POST", COUNTER, &increment)?;
     let after = format!("dayfly-after: {}\r\n", written.header("dayfly-context").context("no session token")?);
-    let streams = (0..count).map(|key| server.follow(&format!("/v1/data/gcounter/{key}"), &after));
+    let streams = (0..count).map(|key| server.follow(&path_of(key), &after));
     let _open: Vec<TcpStream> = streams.collect::<Result<_>>()?;
     server.time(COUNTER, &increment)
 }

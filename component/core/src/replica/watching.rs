@@ -1,5 +1,6 @@
 //! Which reads may have another answer now, for a host whose clients wait for that.
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::rc::Rc;
@@ -49,17 +50,59 @@ impl Scope {
     }
 }
 
+/// Watches by a key. No set is empty.
+#[derive(Debug, Default)]
+struct WatchIndex<K>(BTreeMap<K, BTreeSet<u64>>);
+
+impl<K: Ord + Clone> WatchIndex<K> {
+    fn insert(&mut self, key: &K, watch: u64) {
+        self.0.entry(key.clone()).or_default().insert(watch);
+    }
+
+    fn remove(&mut self, key: &K, watch: u64) {
+        if self.0.get_mut(key).is_some_and(|watches| watches.remove(&watch) && watches.is_empty()) {
+            self.0.remove(key);
+        }
+    }
+
+    fn get<Q: Ord + ?Sized>(&self, key: &Q) -> impl Iterator<Item = u64>
+    where
+        K: Borrow<Q>,
+    {
+        self.0.get(key).into_iter().flatten().copied()
+    }
+}
+
+impl WatchIndex<String> {
+    /// Adds the watches whose keys are prefixes of `name`, without visiting all others.
+    fn find_prefixes(&self, name: &str, found: &mut BTreeSet<u64>) {
+        let mut end = Bound::Included(name);
+        while let Some((key, watches)) = self.0.range::<str, _>((Bound::Unbounded, end)).next_back() {
+            end = if name.starts_with(&**key) {
+                found.extend(watches);
+                Bound::Excluded(key)
+            } else {
+                // Any remaining prefix sorts before `key`, so it is a prefix of that too.
+                let common = std::iter::zip(name.bytes(), key.bytes()).take_while(|(a, b)| a == b).count();
+                Bound::Included(&name[..name.floor_char_boundary(common)])
+            };
+        }
+    }
+}
+
 /// The reads that are watched, by what they depend on.
 #[derive(Debug, Default)]
 pub(super) struct Watches {
     next: u64,
     scopes: BTreeMap<u64, Scope>,
-    by_name: BTreeMap<String, BTreeSet<u64>>,
-    /// Those of other scopes.
-    others: BTreeSet<u64>,
+    by_name: WatchIndex<String>,
+    by_prefix: WatchIndex<String>,
+    by_view: WatchIndex<String>,
+    of_members: BTreeSet<u64>,
+    of_all: BTreeSet<u64>,
     /// The watches with a session token, by watch and by token.
     tokens: BTreeMap<u64, Awaited>,
-    by_token: BTreeMap<Awaited, BTreeSet<u64>>,
+    by_token: WatchIndex<Awaited>,
     /// The tokens for which a read was last rejected. Their watches change once they are met.
     unmet: BTreeSet<Awaited>,
     /// The views whose answers may have changed since the last look.
@@ -75,68 +118,63 @@ impl Watches {
     }
 
     pub fn note_view(&mut self, name: &Rc<str>) {
-        if !self.others.is_empty() {
+        if !self.of_all.is_empty() || self.by_view.0.contains_key(&**name) {
             self.views.insert(Rc::clone(name));
         }
     }
 
     /// Notes that a request was rejected because this replica lacks the writes of its token.
     pub fn note_unmet(&mut self, call: &Call) {
-        if !self.by_token.is_empty() {
+        if !self.by_token.0.is_empty() {
             let token: Awaited = call.awaited().collect();
-            self.unmet.extend(self.by_token.contains_key(&token).then_some(token));
+            self.unmet.extend(self.by_token.0.contains_key(&token).then_some(token));
         }
     }
 
     fn add(&mut self, scope: Scope, token: Option<Awaited>) -> u64 {
         self.next += 1;
+        let watch = self.next;
         if let Some(token) = token {
-            self.by_token.entry(token.clone()).or_default().insert(self.next);
-            self.tokens.insert(self.next, token);
+            self.by_token.insert(&token, watch);
+            self.tokens.insert(watch, token);
         }
         match &scope {
-            Scope::Keys(names) => {
-                for name in names {
-                    self.by_name.entry(name.clone()).or_default().insert(self.next);
-                }
-            }
-            _ => drop(self.others.insert(self.next)),
+            Scope::Keys(names) => names.iter().for_each(|name| self.by_name.insert(name, watch)),
+            Scope::Prefix(prefix) => self.by_prefix.insert(prefix, watch),
+            Scope::View(name) => self.by_view.insert(name, watch),
+            Scope::Members => drop(self.of_members.insert(watch)),
+            Scope::All => drop(self.of_all.insert(watch)),
+            Scope::Nothing => {}
         }
-        self.scopes.insert(self.next, scope);
-        self.next
+        self.scopes.insert(watch, scope);
+        watch
     }
 
     fn remove(&mut self, watch: u64) {
-        self.others.remove(&watch);
-        if let Some(token) = self.tokens.remove(&watch)
-            && self.by_token.get_mut(&token).is_some_and(|watches| watches.remove(&watch) && watches.is_empty())
-        {
-            self.by_token.remove(&token);
-            self.unmet.remove(&token);
-        }
-        let Some(Scope::Keys(names)) = self.scopes.remove(&watch) else { return };
-        for name in names {
-            if let Some(watches) = self.by_name.get_mut(&name) {
-                watches.remove(&watch);
-                if watches.is_empty() {
-                    self.by_name.remove(&name);
-                }
+        if let Some(token) = self.tokens.remove(&watch) {
+            self.by_token.remove(&token, watch);
+            if !self.by_token.0.contains_key(&token) {
+                self.unmet.remove(&token);
             }
+        }
+        match self.scopes.remove(&watch).unwrap_or(Scope::Nothing) {
+            Scope::Keys(names) => names.iter().for_each(|name| self.by_name.remove(name, watch)),
+            Scope::Prefix(prefix) => self.by_prefix.remove(&prefix, watch),
+            Scope::View(name) => self.by_view.remove(&name, watch),
+            Scope::Members => drop(self.of_members.remove(&watch)),
+            Scope::All => drop(self.of_all.remove(&watch)),
+            Scope::Nothing => {}
         }
     }
 
     /// Those that depend on keys of these names.
     fn of_names(&self, names: &Names) -> BTreeSet<u64> {
         let Names::Some(names) = names else { return self.scopes.keys().copied().collect() };
-        let mut found: BTreeSet<u64> =
-            names.iter().filter_map(|name| self.by_name.get(&**name)).flatten().copied().collect();
-        found.extend(self.others.iter().filter(|watch| match &self.scopes[watch] {
-            Scope::Prefix(prefix) => {
-                let first = names.range::<str, _>((Bound::Included(&**prefix), Bound::Unbounded)).next();
-                first.is_some_and(|name| name.starts_with(&**prefix))
-            }
-            _ => false,
-        }));
+        let mut found = BTreeSet::new();
+        for name in names {
+            found.extend(self.by_name.get(&**name));
+            self.by_prefix.find_prefixes(name, &mut found);
+        }
         found
     }
 }
@@ -170,25 +208,44 @@ impl Replica {
         let mut found = self.watches.of_names(&self.store.take_changed());
         for token in std::mem::take(&mut self.watches.unmet) {
             if self.has_all_of(token.iter().copied(), turn.now) {
-                found.extend(&self.watches.by_token[&token]);
+                found.extend(self.watches.by_token.get(&token));
             } else {
                 self.watches.unmet.insert(token);
             }
         }
         let state = (self.store.root(), self.repair.is_partial());
         let is_another = self.watches.seen.replace(state) != Some(state);
-        let is_time = turn.now.since_ms(self.watches.members_at) >= MEMBERS_EVERY_MS;
-        if is_time {
+        if turn.now.since_ms(self.watches.members_at) >= MEMBERS_EVERY_MS {
             self.watches.members_at = turn.now;
+            found.extend(&self.watches.of_members);
         }
         let views = std::mem::take(&mut self.watches.views);
-        found.extend(self.watches.others.iter().filter(|watch| match &self.watches.scopes[watch] {
-            Scope::View(name) => views.contains(&**name),
-            Scope::Members => is_time,
-            // The state of a trigger can depend on a view.
-            Scope::All => is_another || !views.is_empty(),
-            Scope::Keys(_) | Scope::Prefix(_) | Scope::Nothing => false,
-        }));
+        found.extend(views.iter().flat_map(|name| self.watches.by_view.get(&**name)));
+        // The state of a trigger can depend on a view.
+        if is_another || !views.is_empty() {
+            found.extend(&self.watches.of_all);
+        }
         found.into_iter().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn the_index_finds_the_same_prefixes_as_a_scan(
+            prefixes in prop::collection::vec("[aèé]{0,4}", 0..40),
+            name in "[aèé]{1,5}",
+        ) {
+            let (mut index, mut found) = (WatchIndex::default(), BTreeSet::new());
+            (0..).zip(&prefixes).for_each(|(watch, prefix)| index.insert(prefix, watch));
+            index.find_prefixes(&name, &mut found);
+            let expected = (0..).zip(&prefixes).filter(|(_, prefix)| name.starts_with(*prefix));
+            prop_assert_eq!(found, expected.map(|(watch, _)| watch).collect());
+        }
     }
 }

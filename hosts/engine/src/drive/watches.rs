@@ -1,264 +1,312 @@
-//! Reads whose clients wait for another answer. Who asks the same shares a watch, and gets the same bytes.
+//! Reads that clients watch. Clients with the same request share one read and its response.
+//!
+//! A turn of the event loop visits only the reads that have changed, so idle watches cost nothing.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+mod channel;
+mod schedule;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dayfly_driver::Disclosure;
-use dayfly_events::tag_of;
+use dayfly_events::Waits;
+use tokio::sync::mpsc;
 use tokio::sync::oneshot::error::TryRecvError;
-use tokio::sync::watch;
 use tokio::time::Instant;
 
+use self::channel::Publisher;
+pub use self::channel::Watched;
+use self::schedule::Schedule;
 use super::stored::SaveOutcome;
 use super::{Drive, End, not_stored, nothing};
 use crate::checkpoint::VaultError;
 use crate::contract::{Request, Response};
 use crate::instance::Instance;
 use crate::lost::Lost;
-use crate::options::Confirm;
 
-/// How often reads are asked again of a component that does not tell which have changed; and how often it is asked otherwise, since
-/// members come and go by time.
-const ASK_EVERY: Duration = Duration::from_millis(100);
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How long an answer stands at least, for each client that gets it: so however fast a value changes, most of the time is left to
-/// other requests.
+/// How often all reads are evaluated if the component does not report changes.
+const POLL_EVERY: Duration = Duration::from_millis(100);
+/// How often an idle component is checked for changes, since the member list depends on the time.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// The least time between two responses of a read, per subscriber. It bounds the cost of sending.
 const PACE: Duration = Duration::from_micros(30);
-/// A read that takes longer to evaluate is costly. Such reads take turns, and each is followed by a
-/// pause of this many times its duration: together they get a fifth of the replica's time.
-const COSTLY: Duration = Duration::from_millis(2);
-const PAUSE_FACTOR: u32 = 4;
-/// How long a watch waits before it is evaluated again, after its response could not be stored.
+/// How long a read waits before it is evaluated again, after its response could not be stored.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
+const SESSION_HEADER: &str = "dayfly-after";
 
-/// The answers to a read, as they change.
-#[derive(Debug)]
-pub struct Watched(watch::Receiver<Option<Arc<Response>>>);
+/// Identifies a read. It is never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ReadId(u64);
 
-impl Watched {
-    /// The latest answer, once there is one that was not given yet; the first time at once. Answers that came and went meanwhile are
-    /// left out. `None`: the replica was frozen or has ended, so another may know more.
-    pub async fn next(&mut self) -> Option<Arc<Response>> {
-        self.0.changed().await.ok()?;
-        self.0.borrow_and_update().clone()
-    }
-}
-
-/// A read that clients watch.
 struct Read {
     request: Request,
-    /// The component's number for it.
-    watch: u64,
-    /// The last published response. No client is notified before there is one.
-    answers: watch::Sender<Option<Arc<Response>>>,
-    /// The next response, while it waits for a save. The read is not evaluated again meanwhile.
-    held: Option<Held>,
-    /// The answer may be another.
-    is_due: bool,
-    /// It is not asked again before.
-    stands_until: Instant,
-    is_costly: bool,
+    key: SharingKey,
+    /// The component's number for it, if the component reports changes.
+    watch: Option<u64>,
+    publisher: Publisher,
+    subscribers: u32,
+    evaluations: u64,
+    /// Whether it may have changed since its last evaluation. It is then scheduled or held.
+    is_stale: bool,
+    not_before: Instant,
+    /// The duration of its last evaluation.
+    cost: Duration,
+}
+
+/// Requests with equal keys share a read.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct SharingKey {
+    request: String,
+    /// The request is a stream whose session token is satisfied, and the key omits that token.
+    omits_token: bool,
 }
 
 /// A response that must not be published before the state that it shows is stored.
 struct Held {
     response: Response,
     stored: SaveOutcome,
-    replica: String,
 }
 
-impl Read {
-    /// Whether it is to be evaluated again, once `stands_until` has passed.
-    fn is_stale(&self) -> bool {
-        self.is_due && self.held.is_none()
-    }
-
-    /// Publishes the held response if its save has succeeded, or an error if that has failed.
-    fn release(&mut self) {
-        let Some(held) = &mut self.held else { return };
-        let outcome = match held.stored.try_recv() {
-            Err(TryRecvError::Empty) => return,
-            Err(TryRecvError::Closed) => Err(VaultError("the replica dropped its state".to_owned())),
-            Ok(outcome) => outcome,
-        };
-        let Some(Held { mut response, replica, .. }) = self.held.take() else { return };
-        if let Err(VaultError(reason)) = outcome {
-            response = not_stored(&replica, Disclosure::Observation, &reason);
-            (self.is_due, self.stands_until) = (true, Instant::now() + RETRY_AFTER);
-        }
-        self.answers.send_replace(Some(Arc::new(response)));
-    }
-}
-
-#[derive(Default)]
 pub(super) struct Watches {
-    /// By what is asked.
-    reads: BTreeMap<String, Read>,
-    looked_at: Option<Instant>,
-    /// No costly read is evaluated again before.
-    paused_until: Option<Instant>,
-}
-
-/// What tells reads apart.
-fn key(request: &Request) -> String {
-    format!("{} {}?{} {:?} {:?}", request.method, request.path, request.query, request.headers, request.body)
+    reads: BTreeMap<ReadId, Read>,
+    last_id: ReadId,
+    by_key: BTreeMap<SharingKey, ReadId>,
+    by_watch: BTreeMap<u64, ReadId>,
+    schedule: Schedule,
+    /// These reads are not evaluated again until their save has finished.
+    held: BTreeMap<ReadId, Held>,
+    /// The component's watches whose reads are gone.
+    unused: BTreeSet<u64>,
+    /// Gets a message for each [`Watched`] that is dropped. Created for the first of them.
+    unsubscribed: Option<(mpsc::UnboundedSender<ReadId>, mpsc::UnboundedReceiver<ReadId>)>,
+    checked_at: Instant,
 }
 
 impl Watches {
-    /// All who wait are to ask another replica.
-    pub(super) fn clear(&mut self) {
-        self.reads.clear();
-    }
-
-    /// Publishes the held responses whose saves have finished.
-    pub(super) fn release(&mut self) {
-        self.reads.values_mut().for_each(Read::release);
-    }
-
-    /// When a read is to be evaluated again; `None` if it is up to date or waits for a save.
-    fn ready_at(&self, read: &Read) -> Option<Instant> {
-        read.is_stale()
-            .then_some(read.stands_until)
-            .map(|at| at.max(self.paused_until.filter(|_| read.is_costly).unwrap_or(at)))
-    }
-
-    /// When to look again, whatever happens until then.
-    pub(super) fn due(&self) -> Option<Instant> {
-        let paced = self.reads.values().filter_map(|read| self.ready_at(read));
-        let look = self.looked_at.filter(|_| !self.reads.is_empty()).map(|at| at + LOOK_EVERY);
-        paced.chain(look).min()
-    }
-
-    /// The replica goes on in another instance, which knows of no watch.
-    pub(super) fn renew(&mut self, instance: &mut Instance) -> Result<(), Lost> {
-        for read in self.reads.values_mut() {
-            read.watch = instance.watch(&read.request)?.unwrap_or_default();
-            read.is_due = true;
+    pub(super) fn new() -> Self {
+        Self {
+            reads: BTreeMap::new(),
+            last_id: ReadId(0),
+            by_key: BTreeMap::new(),
+            by_watch: BTreeMap::new(),
+            schedule: Schedule::default(),
+            held: BTreeMap::new(),
+            unused: BTreeSet::new(),
+            unsubscribed: None,
+            checked_at: Instant::now(),
         }
+    }
+
+    /// Closes all subscriptions.
+    pub(super) fn clear(&mut self) {
+        self.select(|_| true).into_iter().for_each(|id| self.remove(id));
+    }
+
+    /// Closes the subscriptions whose session tokens were checked against a state that is gone.
+    pub(super) fn reset_sessions(&mut self) {
+        self.select(|read| read.key.omits_token).into_iter().for_each(|id| self.remove(id));
+    }
+
+    /// Publishes the held responses whose saves have succeeded, and errors for those that failed.
+    pub(super) fn release(&mut self, replica: &str) {
+        let finished = self.held.iter_mut().filter_map(|(id, held)| match held.stored.try_recv() {
+            Err(TryRecvError::Empty) => None,
+            Err(TryRecvError::Closed) => Some((*id, Err(VaultError("the replica dropped its state".to_owned())))),
+            Ok(outcome) => Some((*id, outcome)),
+        });
+        for (id, outcome) in finished.collect::<Vec<_>>() {
+            let Some((mut held, read)) = self.held.remove(&id).zip(self.reads.get_mut(&id)) else { continue };
+            if let Err(VaultError(reason)) = outcome {
+                held.response = not_stored(replica, Disclosure::Observation, &reason);
+                (read.is_stale, read.not_before) = (true, Instant::now() + RETRY_AFTER);
+            }
+            read.publisher.publish(read.evaluations, held.response);
+            if read.is_stale {
+                self.invalidate(id);
+            }
+        }
+    }
+
+    /// When the event loop must next call [`Drive::notify_watchers`].
+    pub(super) fn due(&self) -> Option<Instant> {
+        let check = (!self.reads.is_empty()).then_some(self.checked_at + CHECK_EVERY);
+        self.schedule.due().into_iter().chain(check).min()
+    }
+
+    /// Registers all reads with the instance that has taken over the replica.
+    pub(super) fn renew(&mut self, instance: &mut Instance) -> Result<(), Lost> {
+        self.unused.clear();
+        self.by_watch.clear();
+        for (id, read) in &mut self.reads {
+            read.watch = instance.watch(&read.request)?;
+            self.by_watch.extend(read.watch.zip(Some(*id)));
+        }
+        self.invalidate_all();
         Ok(())
+    }
+
+    fn insert(&mut self, key: SharingKey, request: Request, watch: Option<u64>) -> ReadId {
+        self.last_id.0 += 1;
+        self.by_key.insert(key.clone(), self.last_id);
+        self.by_watch.extend(watch.zip(Some(self.last_id)));
+        let read = Read {
+            request,
+            key,
+            watch,
+            publisher: Publisher::default(),
+            subscribers: 0,
+            evaluations: 0,
+            is_stale: true,
+            not_before: Instant::now(),
+            cost: Duration::ZERO,
+        };
+        self.reads.insert(self.last_id, read);
+        self.last_id
+    }
+
+    fn subscribe(&mut self, id: ReadId) -> Watched {
+        let read = self.reads.get_mut(&id).expect("the caller has just found or inserted it");
+        let (unsubscribe, _) = self.unsubscribed.get_or_insert_with(mpsc::unbounded_channel);
+        read.subscribers += 1;
+        let may_have_changed = read.is_stale || read.watch.is_none();
+        read.publisher.subscribe(id, read.evaluations + u64::from(may_have_changed), unsubscribe.clone())
+    }
+
+    fn remove(&mut self, id: ReadId) {
+        let Some(read) = self.reads.remove(&id) else { return };
+        self.by_key.remove(&read.key);
+        self.schedule.remove(id);
+        self.held.remove(&id);
+        if let Some(watch) = read.watch {
+            self.by_watch.remove(&watch);
+            self.unused.insert(watch);
+        }
+    }
+
+    /// Frees the reads without subscribers, and schedules those that have changed.
+    fn update(&mut self, instance: &mut Instance) -> Result<(), Lost> {
+        while let Some(id) = self.unsubscribed.as_mut().and_then(|(_, receiver)| receiver.try_recv().ok()) {
+            match self.reads.get_mut(&id) {
+                Some(read) if read.subscribers > 1 => read.subscribers -= 1,
+                _ => self.remove(id),
+            }
+        }
+        while let Some(watch) = self.unused.pop_first() {
+            instance.unwatch(watch)?;
+        }
+        if self.reads.is_empty() {
+            return Ok(());
+        }
+        match instance.changed()? {
+            Some(changed) => {
+                for watch in changed {
+                    if let Some(id) = self.by_watch.get(&watch) {
+                        self.invalidate(*id);
+                    }
+                }
+            }
+            None if self.checked_at.elapsed() >= POLL_EVERY => self.invalidate_all(),
+            None => return Ok(()),
+        }
+        self.checked_at = Instant::now();
+        Ok(())
+    }
+
+    fn invalidate(&mut self, id: ReadId) {
+        let Some(read) = self.reads.get_mut(&id) else { return };
+        read.is_stale = true;
+        if !self.held.contains_key(&id) {
+            self.schedule.insert(id, read.not_before, read.cost);
+        }
+    }
+
+    fn invalidate_all(&mut self) {
+        self.select(|_| true).into_iter().for_each(|id| self.invalidate(id));
+    }
+
+    fn select(&self, is_wanted: impl Fn(&Read) -> bool) -> Vec<ReadId> {
+        self.reads.iter().filter(|(_, read)| is_wanted(read)).map(|(id, _)| *id).collect()
     }
 }
 
 impl Drive {
-    /// Watches a read for one more client.
+    /// Subscribes one more client to a read.
     pub(super) fn watch(&mut self, request: Request) -> Result<Watched, End> {
-        let key = key(&request);
-        let (mut answers, may_be_stale) = match self.watches.reads.get_mut(&key) {
-            Some(read) => {
-                read.release();
-                // This client may have seen a newer state while the published response was held.
-                (read.answers.subscribe(), self.options.confirm == Confirm::Stored && read.held.is_none())
-            }
-            None => {
-                // Before it is asked, so that no change falls between.
-                let watch = self.instance.watch(&request)?.unwrap_or_default();
-                let (answers, first) = watch::channel(None);
-                let read = Read {
-                    request,
-                    watch,
-                    answers,
-                    held: None,
-                    is_due: false,
-                    stands_until: Instant::now(),
-                    is_costly: false,
-                };
-                self.watches.reads.insert(key.clone(), read);
-                self.watches.looked_at.get_or_insert_with(Instant::now);
-                (first, true)
-            }
-        };
-        if may_be_stale {
-            self.evaluate(&key, Instant::now())?;
+        let key = self.sharing_key(&request)?;
+        self.watches.update(&mut self.instance)?;
+        if let Some(id) = self.watches.by_key.get(&key) {
+            return Ok(self.watches.subscribe(*id));
         }
-        if self.watches.reads.get(&key).is_some_and(|read| read.held.is_none()) {
-            answers.mark_changed();
-        }
-        Ok(Watched(answers))
+        // Registered before the evaluation, so that no change is missed in between.
+        let watch = self.instance.watch(&request)?;
+        let id = self.watches.insert(key, request, watch);
+        let watched = self.watches.subscribe(id);
+        self.evaluate(id)?;
+        Ok(watched)
     }
 
-    /// Gives those who wait the answers that have changed.
-    pub(super) fn tell_watchers(&mut self) -> Result<(), End> {
+    /// Evaluates the reads that have changed, as far as their time budget allows.
+    pub(super) fn notify_watchers(&mut self) -> Result<(), End> {
+        self.watches.update(&mut self.instance)?;
         if self.watches.reads.is_empty() {
             return Ok(());
         }
         let now = Instant::now();
-        match self.instance.changed()? {
-            Some(changed) => {
-                self.watches.looked_at = Some(now);
-                if !changed.is_empty() {
-                    let reads = self.watches.reads.values_mut();
-                    reads.filter(|read| changed.binary_search(&read.watch).is_ok()).for_each(|read| read.is_due = true);
-                }
-            }
-            None if self.watches.looked_at.is_none_or(|at| now - at >= ASK_EVERY) => {
-                self.watches.looked_at = Some(now);
-                self.watches.reads.values_mut().for_each(|read| read.is_due = true);
-            }
-            None => {}
-        }
-        let is_ready = |watches: &Watches, read: &Read| watches.ready_at(read).is_some_and(|at| at <= now);
-        let due = self.watches.reads.iter().filter(|(_, read)| is_ready(&self.watches, read));
-        let mut due: Vec<(Instant, String)> = due.map(|(key, read)| (read.stands_until, key.clone())).collect();
-        // The read that has waited longest comes first, in case a costly one pauses the others.
-        due.sort_unstable();
-        for (_, key) in due {
-            let Some(read) = self.watches.reads.get(&key).filter(|read| is_ready(&self.watches, read)) else {
-                continue;
-            };
-            if read.answers.receiver_count() == 0 {
-                let watch = read.watch;
-                self.watches.reads.remove(&key);
-                self.instance.unwatch(watch)?;
-                continue;
-            }
-            self.evaluate(&key, now)?;
+        while let Some(id) = self.watches.schedule.pop(now) {
+            let began = Instant::now();
+            let cost = self.evaluate(id)?;
+            self.watches.schedule.charge(began, cost);
         }
         Ok(())
     }
 
-    /// Evaluates a watched read. A changed response is published, or held until it is stored.
-    fn evaluate(&mut self, key: &str, now: Instant) -> Result<(), End> {
-        let Some(request) = self.watches.reads.get(key).map(|read| read.request.clone()) else { return Ok(()) };
+    /// Every client has its own session token, but events do not depend on one that is satisfied.
+    /// Other responses do, since they extend the token.
+    fn sharing_key(&mut self, request: &Request) -> Result<SharingKey, End> {
+        let Request { method, path, query, headers, body } = request;
+        let (tokens, others): (Vec<_>, Vec<_>) = headers.iter().cloned().partition(|(name, _)| name == SESSION_HEADER);
+        let is_stream = Waits::of(method, headers.iter().map(|(name, value)| (&**name, &**value))).stream;
+        let omits_token = is_stream && !tokens.is_empty() && self.is_satisfied(tokens)?;
+        let headers = if omits_token { &others } else { headers };
+        Ok(SharingKey { request: format!("{method} {path}?{query} {headers:?} {body:?}"), omits_token })
+    }
+
+    /// Whether a cheap read with these session headers is served.
+    fn is_satisfied(&mut self, headers: Vec<(String, String)>) -> Result<bool, End> {
+        let (method, path) = ("GET".to_owned(), "/v1/data/ewflag/any".to_owned());
+        let response = self.query(&Request { method, path, query: String::new(), headers, body: Vec::new() })?;
+        Ok(matches!(response.status, 200 | 404))
+    }
+
+    /// Evaluates a read, and returns how long that took. A changed response is published, or held
+    /// until it is stored.
+    fn evaluate(&mut self, id: ReadId) -> Result<Duration, End> {
+        let request = self.watches.reads[&id].request.clone();
         let began = Instant::now();
-        let response = self.look(&request)?;
-        let took = began.elapsed();
-        let Some(read) = self.watches.reads.get_mut(key) else { return Ok(()) };
-        (read.is_due, read.is_costly, read.stands_until) = (false, took > COSTLY, read.stands_until.max(now));
-        if read.is_costly {
-            self.watches.paused_until = self.watches.paused_until.max(Some(began + took * (1 + PAUSE_FACTOR)));
+        let response = self.query(&request)?;
+        let (cost, must_store) = (began.elapsed(), self.disclosure(&request, &response).is_some());
+        // The call may have reset the replica.
+        let Some(read) = self.watches.reads.get_mut(&id) else { return Ok(cost) };
+        read.evaluations += 1;
+        (read.is_stale, read.cost, read.not_before) = (false, cost, began);
+        if read.publisher.has_published(&response) {
+            read.publisher.confirm(read.evaluations);
+            return Ok(cost);
         }
-        if read.answers.borrow().as_ref().is_some_and(|published| is_same(published, &response)) {
-            return Ok(());
+        read.not_before += PACE * read.subscribers;
+        if must_store {
+            let stored = self.request_save();
+            self.watches.held.insert(id, Held { response, stored });
+        } else {
+            read.publisher.publish(read.evaluations, response);
         }
-        if read.answers.borrow().is_some() {
-            read.stands_until = now + PACE * u32::try_from(read.answers.receiver_count()).unwrap_or(u32::MAX);
-        }
-        let stored = self.disclosure(&request, &response).map(|_| self.request_save());
-        let Some(read) = self.watches.reads.get_mut(key) else { return Ok(()) };
-        match stored {
-            Some(stored) => read.held = Some(Held { response, stored, replica: self.attachment.name.clone() }),
-            None => drop(read.answers.send_replace(Some(Arc::new(response)))),
-        }
-        Ok(())
+        Ok(cost)
     }
 
-    /// Asks the component for those who wait.
-    fn look(&mut self, request: &Request) -> Result<Response, End> {
+    fn query(&mut self, request: &Request) -> Result<Response, End> {
         let mut response = self.instance.invoke(request)?;
         let effects = std::mem::replace(&mut response.effects, nothing());
         self.take(effects);
         Ok(response)
     }
-}
-
-/// Whether two answers say the same.
-fn is_same(one: &Response, other: &Response) -> bool {
-    let is_incomplete = |response: &Response| response.headers.iter().any(|(name, _)| name == "dayfly-complete");
-    one.status == other.status
-        && is_incomplete(one) == is_incomplete(other)
-        && match (tag_of(&one.headers), tag_of(&other.headers)) {
-            (Some(one), Some(other)) => one == other,
-            _ => one.body == other.body,
-        }
 }

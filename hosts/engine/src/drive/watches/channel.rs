@@ -1,0 +1,92 @@
+//! Delivers the latest response of one watched read to its subscribers.
+
+use std::sync::Arc;
+
+use dayfly_events::tag_of;
+use tokio::sync::{mpsc, watch};
+
+use super::ReadId;
+use crate::contract::Response;
+
+/// The responses to a read, as they change.
+#[derive(Debug)]
+pub struct Watched {
+    latest: watch::Receiver<Latest>,
+    /// Earlier evaluations may lack changes from before the subscription.
+    first_evaluation: u64,
+    /// The `Latest::changed_at` of the response that was returned last.
+    returned: u64,
+    read: ReadId,
+    unsubscribe: mpsc::UnboundedSender<ReadId>,
+}
+
+/// A response with the numbers of the first and the last evaluation that had this result.
+#[derive(Debug, Default)]
+struct Latest {
+    response: Option<Arc<Response>>,
+    changed_at: u64,
+    checked_at: u64,
+}
+
+impl Watched {
+    /// Waits for a response that was not returned yet, and returns the latest. The first includes
+    /// all changes from before the subscription. `None` means that the replica was frozen, reset or
+    /// stopped, and the caller should subscribe again.
+    pub async fn next(&mut self) -> Option<Arc<Response>> {
+        let is_new = |latest: &Latest| latest.checked_at >= self.first_evaluation && latest.changed_at > self.returned;
+        let latest = self.latest.wait_for(is_new).await.ok()?;
+        self.returned = latest.changed_at;
+        latest.response.clone()
+    }
+}
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        // The replica may have stopped.
+        let _ = self.unsubscribe.send(self.read);
+    }
+}
+
+/// The sending side. Evaluations are numbered from 1.
+#[derive(Default)]
+pub(super) struct Publisher {
+    latest: watch::Sender<Latest>,
+    /// The `first_evaluation` of the newest subscriber.
+    awaited: u64,
+}
+
+impl Publisher {
+    pub(super) fn subscribe(
+        &mut self,
+        read: ReadId,
+        first_evaluation: u64,
+        unsubscribe: mpsc::UnboundedSender<ReadId>,
+    ) -> Watched {
+        self.awaited = first_evaluation;
+        Watched { latest: self.latest.subscribe(), first_evaluation, returned: 0, read, unsubscribe }
+    }
+
+    pub(super) fn has_published(&self, response: &Response) -> bool {
+        self.latest.borrow().response.as_ref().is_some_and(|published| is_same(published, response))
+    }
+
+    pub(super) fn publish(&self, evaluation: u64, response: Response) {
+        let response = Some(Arc::new(response));
+        self.latest.send_replace(Latest { response, changed_at: evaluation, checked_at: evaluation });
+    }
+
+    /// Records that the published response is still current. Only new subscribers care.
+    pub(super) fn confirm(&self, evaluation: u64) {
+        self.latest.send_if_modified(|latest| std::mem::replace(&mut latest.checked_at, evaluation) < self.awaited);
+    }
+}
+
+fn is_same(one: &Response, other: &Response) -> bool {
+    let is_incomplete = |response: &Response| response.headers.iter().any(|(name, _)| name == "dayfly-complete");
+    one.status == other.status
+        && is_incomplete(one) == is_incomplete(other)
+        && match (tag_of(&one.headers), tag_of(&other.headers)) {
+            (Some(one), Some(other)) => one == other,
+            _ => one.body == other.body,
+        }
+}

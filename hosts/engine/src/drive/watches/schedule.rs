@@ -1,0 +1,134 @@
+//! Decides when stale reads are evaluated, so that they take a bounded share of a replica's time.
+//!
+//! Cheap and costly reads have separate queues and budgets: a watcher of a large key does not delay
+//! the events of small ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::ReadId;
+
+/// A read that took longer than this to evaluate is costly.
+const COSTLY: Duration = Duration::from_millis(2);
+
+/// The stale reads.
+pub(super) struct Schedule {
+    cheap: Queue,
+    costly: Queue,
+}
+
+/// Reads in the order in which they may be evaluated, with a leaky bucket for their time.
+struct Queue {
+    by_time: BTreeSet<(Instant, ReadId)>,
+    by_read: BTreeMap<ReadId, Instant>,
+    /// The reads get one part in this many of the replica's time.
+    parts: u32,
+    /// How long they may run without a pause.
+    burst: Duration,
+    paused_until: Option<Instant>,
+}
+
+impl Default for Schedule {
+    fn default() -> Self {
+        Self { cheap: Queue::new(3, COSTLY), costly: Queue::new(5, Duration::ZERO) }
+    }
+}
+
+impl Schedule {
+    /// Queues a read for `at` or later. `cost` is the duration of its last evaluation.
+    pub(super) fn insert(&mut self, read: ReadId, at: Instant, cost: Duration) {
+        let queue = self.queue_for(cost);
+        let at = *queue.by_read.entry(read).or_insert(at);
+        queue.by_time.insert((at, read));
+    }
+
+    pub(super) fn remove(&mut self, read: ReadId) {
+        for queue in [&mut self.cheap, &mut self.costly] {
+            if let Some(at) = queue.by_read.remove(&read) {
+                queue.by_time.remove(&(at, read));
+            }
+        }
+    }
+
+    /// When the next read may be evaluated.
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.first().map(|(at, _)| at)
+    }
+
+    /// Takes the next read that may be evaluated now.
+    pub(super) fn pop(&mut self, now: Instant) -> Option<ReadId> {
+        let (_, read) = self.first().filter(|(at, _)| *at <= now)?;
+        self.remove(read);
+        Some(read)
+    }
+
+    /// Charges an evaluation to the budget of its queue.
+    pub(super) fn charge(&mut self, began: Instant, cost: Duration) {
+        let queue = self.queue_for(cost);
+        let with_full_budget = began.checked_sub(queue.burst * queue.parts).unwrap_or(began);
+        let start = queue.paused_until.map_or(with_full_budget, |at| at.max(with_full_budget));
+        queue.paused_until = Some(start + cost * queue.parts);
+    }
+
+    fn first(&self) -> Option<(Instant, ReadId)> {
+        [&self.cheap, &self.costly].into_iter().filter_map(Queue::first).min()
+    }
+
+    fn queue_for(&mut self, cost: Duration) -> &mut Queue {
+        if cost > COSTLY { &mut self.costly } else { &mut self.cheap }
+    }
+}
+
+impl Queue {
+    fn new(parts: u32, burst: Duration) -> Self {
+        Self { by_time: BTreeSet::new(), by_read: BTreeMap::new(), parts, burst, paused_until: None }
+    }
+
+    fn first(&self) -> Option<(Instant, ReadId)> {
+        let (at, read) = *self.by_time.first()?;
+        Some((self.paused_until.map_or(at, |paused_until| paused_until.max(at)), read))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SMALL: Duration = Duration::from_micros(100);
+    const LARGE: Duration = Duration::from_millis(100);
+
+    /// How often each of these always-stale reads is evaluated in a minute of virtual time.
+    fn evaluations(reads: u64, cost: Duration) -> Vec<u32> {
+        let (mut schedule, mut now, mut counts) = (Schedule::default(), Instant::now(), vec![0; reads as usize]);
+        let end = now + Duration::from_secs(60);
+        (0..reads).for_each(|read| schedule.insert(ReadId(read), now, cost));
+        while let Some(due) = schedule.due().filter(|due| *due < end) {
+            now = now.max(due);
+            let read = schedule.pop(now).unwrap();
+            schedule.charge(now, cost);
+            now += cost;
+            counts[read.0 as usize] += 1;
+            schedule.insert(read, now, cost);
+        }
+        counts
+    }
+
+    #[test]
+    fn reads_share_their_budget_evenly() {
+        assert_eq!(evaluations(10, LARGE), [12; 10], "a fifth of the minute");
+        assert!(evaluations(1_000, SMALL).iter().all(|count| (200..=201).contains(count)), "a third of it");
+    }
+
+    #[test]
+    fn a_costly_read_does_not_pause_cheap_ones() {
+        let (mut schedule, now) = (Schedule::default(), Instant::now());
+        schedule.charge(now, LARGE);
+        schedule.insert(ReadId(1), now, LARGE);
+        schedule.insert(ReadId(2), now, SMALL);
+        assert_eq!([schedule.pop(now), schedule.pop(now)], [Some(ReadId(2)), None]);
+        schedule.remove(ReadId(1));
+        assert_eq!(schedule.due(), None);
+    }
+}
