@@ -6,7 +6,6 @@ use clap::Args;
 use crate::command;
 use crate::component::Component;
 use crate::debian;
-use crate::earlier::{self, Earlier};
 use crate::lambda::{Architecture, Packager};
 use crate::program::{cargo_build, cargo_on_hosts};
 use crate::rabbitmq::RabbitMq;
@@ -34,8 +33,6 @@ const BENCHES: [&str; 8] = [OPERATIONS, DISSEMINATION, HTTP, LAMBDA, SPIN, WATCH
 
 /// What the bench of HTTP compares with and loads by: programs, and Debian's packages of the same names.
 const PEERS: [&str; 3] = ["wrk", "redis-server", "webdis"];
-/// What the bench of watches compares with.
-const FIRST_RELEASE: &str = "862530e";
 /// Tells the bench of the function where the zip is.
 const ZIP_VARIABLE: &str = "DAYFLY_BENCH_ZIP";
 
@@ -93,9 +90,6 @@ pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &Component, 
             .find(|(name, _)| *name == bench)
         {
             command::run(cargo_build(workspace, component, "bench").args(["--bin", program]))?;
-        }
-        if bench == WATCHES {
-            earlier::announce_to(&[Earlier::build(workspace, toolchain, FIRST_RELEASE)?], &mut cargo)?;
         }
         if bench == SPIN {
             Application::package_all(workspace, toolchain, component)?[0].announce_to(&mut cargo);

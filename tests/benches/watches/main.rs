@@ -1,8 +1,6 @@
 //! How soon clients that follow a value hear of a change, and what they cost the server: `cargo xtask bench watches [--quick] [--json]`.
 //! Clients and server share one machine.
 
-mod unwatched;
-
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -29,8 +27,6 @@ struct Outcome {
     bytes_a_watcher: i64,
     /// From a write to the last of their events.
     all_told_ms: f64,
-    /// A write that nobody watches: at present, and in the first release.
-    unwatched_us: [f64; 2],
 }
 
 /// A connection that is kept.
@@ -119,7 +115,6 @@ async fn latency(address: &str, rounds: u64) -> Result<(f64, f64)> {
 }
 
 async fn measure(watchers: usize, rounds: u64) -> Result<Outcome> {
-    let unwatched_us = unwatched::write_us(rounds)?;
     let most = (watchers + 100).to_string();
     let arguments = ["up", "--json", "--listen", "127.0.0.1:0", "--replicas", "2"];
     let server = Process::listening(&[&arguments[..], &["--connections", &most, "--watches", &most]].concat())?;
@@ -157,7 +152,7 @@ async fn measure(watchers: usize, rounds: u64) -> Result<Outcome> {
         done.push(client);
     }
     let all_told_ms = (last - wrote).as_secs_f64() * 1e3;
-    Ok(Outcome { event_ms, read_ms, watchers, bytes_a_watcher, all_told_ms, unwatched_us })
+    Ok(Outcome { event_ms, read_ms, watchers, bytes_a_watcher, all_told_ms })
 }
 
 fn main() -> Result<()> {
@@ -171,8 +166,7 @@ fn main() -> Result<()> {
         println!("{}", serde_json::to_string_pretty(&outcome)?);
         return Ok(());
     }
-    let Outcome { event_ms, read_ms, watchers, bytes_a_watcher, all_told_ms, unwatched_us: [now_us, first_us] } =
-        outcome;
+    let Outcome { event_ms, read_ms, watchers, bytes_a_watcher, all_told_ms } = outcome;
     println!("| | seen | beside |\n|---|---|---|");
     println!(
         "| from a write at one replica to the event at another | {event_ms:.2} ms | {read_ms:.2} ms to a read there |"
@@ -181,8 +175,5 @@ fn main() -> Result<()> {
         "| memory of each of {watchers} clients that follow a value | {bytes_a_watcher} bytes | an idle connection |"
     );
     println!("| until all of them are told of a change | {all_told_ms:.0} ms | |");
-    println!(
-        "| a write that nobody watches, in the component | {now_us:.2} µs | {first_us:.2} µs in the first release |"
-    );
     Ok(())
 }
