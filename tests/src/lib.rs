@@ -15,6 +15,7 @@ pub mod lambda;
 pub mod matrix;
 pub mod native;
 pub mod node;
+pub mod objects;
 pub mod package_index;
 pub mod patience;
 pub mod plain;

@@ -63,6 +63,22 @@ fn the_dead_are_summed_and_forgotten_and_then_the_cluster_rests() {
 }
 
 #[test]
+fn sequenced_keys_do_not_keep_dead_writers_from_being_folded() {
+    let (mut world, a) = World::new(1, plan());
+    for client in 0..120 {
+        let (id, key) = (world.start(), format!("dayfly-seq:{client:024x}:1"));
+        assert_eq!(world.write(id, Deed::Count(1), ("idempotency-key", &key)).status, 200);
+        world.pass(1_000);
+        world.cluster.kill(id);
+    }
+    world.pass(2 * FOLDED_MS);
+    world.assert_count(120);
+    let left = world.store(a).writer_ids().filter(|writer| !writer.is_for_folding()).count();
+    // The sum stays with one of them.
+    assert!(left <= 1, "{left} writers are left");
+}
+
+#[test]
 fn two_replicas_that_fold_at_once_count_once() {
     // At first their sums differ; later they are equal.
     for apart_ms in [0, RETENTION_MS / 2] {

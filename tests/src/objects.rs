@@ -1,0 +1,86 @@
+//! An object store in memory that counts its requests.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Mutex, MutexGuard};
+
+use bytes::Bytes;
+use dayfly_engine::broker::BoxFuture;
+use dayfly_engine::{Objects, VaultError};
+
+/// The store. Every request succeeds at once.
+#[derive(Default)]
+pub struct MemoryObjects(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    objects: BTreeMap<String, Bytes>,
+    traffic: BilledTraffic,
+}
+
+/// The requests that a provider would bill.
+#[derive(Clone, Copy, Default)]
+pub struct BilledTraffic {
+    /// The bytes of all uploads.
+    pub uploaded_bytes: u64,
+    /// Uploads.
+    pub puts: u64,
+    /// Listings.
+    pub lists: u64,
+    /// Downloads.
+    pub gets: u64,
+}
+
+impl MemoryObjects {
+    /// The traffic since the last call.
+    pub fn take_traffic(&self) -> BilledTraffic {
+        std::mem::take(&mut self.state().traffic)
+    }
+
+    /// The contents of all objects.
+    pub fn bodies(&self) -> Vec<Bytes> {
+        self.state().objects.values().cloned().collect()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("no thread panicked")
+    }
+
+    fn request<T: Send + 'static>(&self, work: impl FnOnce(&mut State) -> T) -> BoxFuture<'_, Result<T, VaultError>> {
+        Box::pin(std::future::ready(Ok(work(&mut self.state()))))
+    }
+}
+
+impl fmt::Display for MemoryObjects {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("memory")
+    }
+}
+
+impl Objects for MemoryObjects {
+    fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, VaultError>> {
+        self.request(|state| {
+            state.traffic.lists += 1;
+            state.objects.iter().map(|(key, body)| (key.clone(), body.len())).collect()
+        })
+    }
+
+    fn get(&self, key: String, _: usize) -> BoxFuture<'_, Result<Option<Bytes>, VaultError>> {
+        self.request(|state| {
+            state.traffic.gets += 1;
+            state.objects.get(&key).cloned()
+        })
+    }
+
+    fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), VaultError>> {
+        self.request(|state| {
+            state.traffic.puts += 1;
+            state.traffic.uploaded_bytes += body.len() as u64;
+            state.objects.insert(key, body);
+        })
+    }
+
+    fn delete(&self, key: String) -> BoxFuture<'_, Result<(), VaultError>> {
+        self.request(|state| drop(state.objects.remove(&key)))
+    }
+}
