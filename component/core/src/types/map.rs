@@ -121,10 +121,11 @@ pub fn top(store: &Store, name: &str, count: usize) -> Option<Vec<(Rc<str>, Data
 pub fn greatest<N>(all: impl Iterator<Item = (N, DataType, String)>, count: usize) -> Vec<(N, DataType, String)> {
     let mut first: Vec<(N, DataType, String)> = Vec::new();
     for item in all {
-        let place = first.partition_point(|(_, _, number)| number::compare(number, &item.2).is_ge());
-        if place < count {
+        let ranks_before = |(_, _, number): &(N, DataType, String)| number::compare(number, &item.2).is_ge();
+        // Most items are rejected by one comparison.
+        if first.len() < count || first.last().is_some_and(|last| !ranks_before(last)) {
             first.truncate(count - 1);
-            first.insert(place, item);
+            first.insert(first.partition_point(ranks_before), item);
         }
     }
     first

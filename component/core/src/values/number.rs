@@ -59,7 +59,10 @@ pub fn compare(a: &str, b: &str) -> Ordering {
 
 /// The order of numbers by value alone.
 pub fn compare_values(a: &str, b: &str) -> Ordering {
-    Decimal::of(a).compare(&Decimal::of(b))
+    match (a.parse::<i64>(), b.parse::<i64>()) {
+        (Ok(a), Ok(b)) => a.cmp(&b),
+        _ => Decimal::of(a).compare(&Decimal::of(b)),
+    }
 }
 
 /// A number as 0.DIGITS × 10^point.
