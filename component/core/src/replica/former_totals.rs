@@ -3,7 +3,7 @@
 //! An increment replaces the writer's total. A concurrent deletion removes only the former total, so the new one would bring back what
 //! was deleted. A plain deletion carries no amounts, so the writer remembers its former totals, and subtracts the one that was deleted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Replica;
 use crate::ids::dot::{Dot, Seq, WriterId};
@@ -27,8 +27,10 @@ pub(super) struct FormerTotals {
     writer: Option<WriterId>,
     /// Nobody else has seen its dots from here on.
     unsent: u64,
-    /// By their dots, ascending.
-    totals: Recent<Cell, Vec<(u64, i128)>>,
+    /// By their dots, ascending. The key starts with the cell's hash, which is quick to compare.
+    totals: Recent<(u32, Cell), Vec<(u64, i128)>>,
+    /// The sequence numbers in `totals`, and possibly those of totals that have left it.
+    seqs: BTreeSet<u64>,
     /// How many there are at most, and may be.
     count: u64,
     count_max: u64,
@@ -40,7 +42,7 @@ impl FormerTotals {
     /// For a store of this bound.
     pub fn new(store_bytes: u64) -> Self {
         let (totals, count_max) = (Recent::keeping(store_bytes / BYTES_A_COUNTER), store_bytes / BYTES_A_TOTAL);
-        Self { writer: None, unsent: 0, totals, count: 0, count_max, deleted: BTreeMap::new() }
+        Self { writer: None, unsent: 0, totals, seqs: BTreeSet::new(), count: 0, count_max, deleted: BTreeMap::new() }
     }
 
     /// Notes that others may have seen all dots before this one.
@@ -52,16 +54,19 @@ impl FormerTotals {
     pub fn note(&mut self, writer: WriterId, counts: &[Count]) {
         if self.writer.replace(writer) != Some(writer) {
             self.totals.clear();
+            self.seqs.clear();
         }
         for Count { cell, former } in counts {
+            let key = (cell.hash(), cell.clone());
             match *former {
                 // It begins at 0.
-                None => drop(self.totals.remove(cell)),
+                None => drop(self.totals.remove(&key)),
                 Some((seq, _)) if seq >= self.unsent => {}
                 Some(former) => {
-                    let (cell, mut totals) = self.totals.remove(cell).unwrap_or_else(|| (cell.clone(), Vec::new()));
+                    let (key, mut totals) = self.totals.remove(&key).unwrap_or((key, Vec::new()));
                     totals.push(former);
-                    self.totals.insert(cell, totals, 1);
+                    self.totals.insert(key, totals, 1);
+                    self.seqs.insert(former.0);
                     self.count += 1;
                 }
             }
@@ -73,7 +78,7 @@ impl FormerTotals {
 
     /// Notes that the writer's total starts again without this amount.
     fn subtract(&mut self, counter: &Cell, amount: i128) {
-        let totals = self.totals.iter_mut().filter(|(cell, _)| *cell == counter).flat_map(|(_, totals)| totals);
+        let totals = self.totals.iter_mut().filter(|((_, cell), _)| cell == counter).flat_map(|(_, totals)| totals);
         totals.for_each(|(_, total)| *total -= amount);
     }
 
@@ -83,6 +88,7 @@ impl FormerTotals {
             *totals = totals.split_off(totals.len() / 2);
             self.count += totals.len() as u64;
         }
+        self.seqs = self.totals.iter_mut().flat_map(|(_, totals)| totals).map(|(seq, _)| *seq).collect();
     }
 
     /// Notes what was deleted by writes of others in this chunk, which has been joined.
@@ -97,7 +103,11 @@ impl FormerTotals {
 
     /// `context`: the dots of which a write speaks, and `live`: those that it says are live.
     fn note_deleted(&mut self, writer: WriterId, context: &Intervals, live: &Intervals, store: &Store) {
-        for (cell, totals) in self.totals.iter_mut() {
+        // Most peers' writes replace other entries, such as a client's previous idempotency record.
+        if context.iter().all(|(low, high)| self.seqs.range(low..=high).next().is_none()) {
+            return;
+        }
+        for ((_, cell), totals) in self.totals.iter_mut() {
             let Some(last) = totals.iter().rposition(|(seq, _)| context.contains(*seq)) else { continue };
             let own = store.find(cell).and_then(|found| store.entry_of_writer(found, writer));
             let Some(own) = own.map(|own| store.dot(own).seq.0) else {
