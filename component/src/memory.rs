@@ -24,9 +24,11 @@ fn compare(one: &[u8], other: &[u8]) -> Ordering {
     let (ones, rest) = one.as_chunks::<8>();
     let (others, other_rest) = other.as_chunks::<8>();
     for (one, other) in ones.iter().zip(others) {
-        let (one, other) = (u64::from_be_bytes(*one), u64::from_be_bytes(*other));
+        let (one, other) = (u64::from_le_bytes(*one), u64::from_le_bytes(*other));
         if one != other {
-            return one.cmp(&other);
+            // WebAssembly has no instruction that swaps bytes, so mask the first differing one.
+            let mask = 0xff << ((one ^ other).trailing_zeros() & !7);
+            return (one & mask).cmp(&(other & mask));
         }
     }
     for (one, other) in rest.iter().zip(other_rest) {

@@ -14,6 +14,9 @@ use crate::wrk::{KEYS, Script, Seen};
 /// The numbers of concurrent clients.
 pub const CLIENTS: [u32; 3] = [1, 16, 128];
 
+/// How many ids of sequenced keys they cycle through.
+const CLIENT_IDS: u32 = 1_024;
+
 /// A line of the table: the medians for each number of clients.
 #[derive(Serialize)]
 pub struct Row {
@@ -33,13 +36,14 @@ pub fn run(extent: Extent) -> Result<Vec<Row>> {
     let (confirmed, local) = (node(&[])?, node(&["--confirm", "local"])?);
     let up = Process::listening(&["up", "--json", "--listen", "127.0.0.1:0"])?;
     let (every_second, always) = (Redis::start("everysec")?, Redis::start("always")?);
-    let default_client = |url| Script::default_client(&create_keys(url)?);
+    let default_client = |url, ids| Script::default_client(&create_keys(url)?, ids);
     let contestants = [
-        ("`node`, default clients", confirmed.url(), default_client(confirmed.url())?),
+        ("`node`, default clients", confirmed.url(), default_client(confirmed.url(), CLIENT_IDS)?),
         ("`node`, no idempotency keys", confirmed.url(), Script::increments()?),
-        ("`node --confirm local`, default clients", local.url(), default_client(local.url())?),
+        ("`node --confirm local`, default clients", local.url(), default_client(local.url(), CLIENT_IDS)?),
         ("`node --confirm local`, no idempotency keys", local.url(), Script::increments()?),
-        ("`up`, default clients", up.url(), default_client(up.url())?),
+        // While one replica pauses, the others must not reach the next key of a waiting request.
+        ("`up`, default clients", up.url(), default_client(up.url(), 8 * CLIENT_IDS)?),
         ("Redis, `appendfsync everysec`", &every_second.url, Script::gets("/INCR/")?),
         ("Redis, `appendfsync always`", &always.url, Script::gets("/INCR/")?),
         ("`node`, reads", confirmed.url(), Script::gets("/v1/data/gcounter/")?),

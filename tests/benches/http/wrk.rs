@@ -37,10 +37,11 @@ const INCREMENT_BODY: &str = r#"{"increment":1}"#;
 /// Sequenced idempotency keys. A script does not know its connection, so it cycles through many
 /// more ids than there are clients, and none has two requests in flight. Later runs continue them.
 const SEQUENCED_KEYS: &str = "
-local ids, sent, first = 1024, 0, os.time() % 1000000 * 1000
+local sent, first = 0, os.time() % 1000000 * 1000
 local function next_key()
   sent = sent + 1
-  return string.format('dayfly-seq:%024x:%d', sent % ids, first + math.floor(sent / ids))
+  local scattered = sent % ids * 2654435761 % 2^32
+  return string.format('dayfly-seq:%08x%016x:%d', scattered, sent % ids, first + math.floor(sent / ids))
 end
 ";
 
@@ -50,11 +51,12 @@ impl Script {
         Self::write("", "POST /v1/data/gcounter/", INCREMENT_HEAD, INCREMENT_BODY)
     }
 
-    /// Increments with the headers that the JavaScript and Python clients send by default.
-    pub fn default_client(token: &str) -> Result<Self> {
+    /// Increments with the headers that the JavaScript and Python clients send by default, from
+    /// this many client ids.
+    pub fn default_client(token: &str, ids: u32) -> Result<Self> {
         let session = format!(r"prefer: wait=5\r\ndayfly-after: {token}\r\n");
         let headers = format!(r"{INCREMENT_HEAD}{session}idempotency-key: ' .. next_key() .. '\r\n");
-        Self::write(SEQUENCED_KEYS, "POST /v1/data/gcounter/", &headers, INCREMENT_BODY)
+        Self::write(&format!("local ids = {ids}{SEQUENCED_KEYS}"), "POST /v1/data/gcounter/", &headers, INCREMENT_BODY)
     }
 
     /// GETs of a path that ends with the key.

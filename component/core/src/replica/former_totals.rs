@@ -63,9 +63,11 @@ impl FormerTotals {
                 None => drop(self.totals.remove(&key)),
                 Some((seq, _)) if seq >= self.unsent => {}
                 Some(former) => {
-                    let (key, mut totals) = self.totals.remove(&key).unwrap_or((key, Vec::new()));
-                    totals.push(former);
-                    self.totals.insert(key, totals, 1);
+                    self.totals.replace_with(key, 1, |totals| {
+                        let mut totals = totals.unwrap_or_default();
+                        totals.push(former);
+                        totals
+                    });
                     self.seqs.insert(former.0);
                     self.count += 1;
                 }

@@ -172,7 +172,8 @@ impl Replica {
         turn: &mut Turn<'_>,
     ) -> Result<(Answer, Option<FrameId>), Refusal> {
         // Looked up before any check, since a retry succeeds even where the write would now fail.
-        let earlier = once.as_ref().and_then(|once| once.first(&self.store));
+        let maybe_used = once.as_ref().filter(|once| !once.is_newest(&self.store));
+        let earlier = maybe_used.and_then(|once| once.first(&self.store));
         if earlier.is_none() && (self.outbox.is_busy() || self.log.is_full()) {
             return Err(Refusal::Busy);
         }
@@ -186,7 +187,7 @@ impl Replica {
         let is_batch = matches!(kind, WriteAnswer::Batch { .. });
         let (mut after, changed) = match earlier {
             Some((_, false)) => return Err(Refusal::KeyReused),
-            None if once.as_ref().is_some_and(|once| once.is_outdated(&self.store)) => {
+            None if maybe_used.is_some_and(|once| once.is_outdated(&self.store)) => {
                 return Err(Refusal::KeyOutdated);
             }
             Some((first, true)) => {

@@ -21,7 +21,12 @@ impl<K: Ord, V> Recent<K, V> {
 
     /// Adds an entry, or replaces it.
     pub fn insert(&mut self, key: K, value: V, weight: u64) {
-        self.remove(&key);
+        self.replace_with(key, weight, |_| value);
+    }
+
+    /// The same with a value that is computed from the previous one.
+    pub fn replace_with(&mut self, key: K, weight: u64, update: impl FnOnce(Option<V>) -> V) {
+        let value = update(self.remove(&key).map(|(_, value)| value));
         if self.weight >= self.half {
             (self.earlier, self.weight) = (std::mem::take(&mut self.latest), 0);
         }

@@ -95,6 +95,12 @@ impl Once {
         request::sequence(self.key.as_bytes()).map(|(_, number)| number)
     }
 
+    /// Whether this is a sequenced key beyond all that its client has used. One lookup then rules
+    /// out both a retry and a delayed copy.
+    pub fn is_newest(&self, store: &Store) -> bool {
+        self.sequence_number().is_some_and(|own| self.records_of_client(store).iter().all(|(number, _)| *number < own))
+    }
+
     /// Whether its client has moved on, so that this is a delayed copy whose record may be gone.
     pub fn is_outdated(&self, store: &Store) -> bool {
         let own = self.sequence_number();

@@ -160,6 +160,8 @@ impl DataType {
 
     /// The part of a payload by which a cell's entries are ordered and found: the element of a set; nothing for others,
     /// whose entries stand in the order of their dots.
+    // Called in each step of a search, where a call in WebAssembly costs more than the body.
+    #[inline(always)]
     pub fn element(self, payload: &[u8]) -> &[u8] {
         match self {
             Self::GSet | Self::OrSet => payload,

@@ -32,10 +32,23 @@ pub async fn answer<H: House>(
     seat: &Arc<Seat>,
 ) -> Result<contract::Response, Refusal> {
     let until = Instant::now() + patience;
-    let mut answer = house.invoke(name, request.clone()).await?;
+    let answer = house.invoke(name, request.clone()).await?;
     if !is_not_yet(answer.status, &answer.body) || patience.is_zero() {
         return Ok(answer);
     }
+    // The clients offer to wait with every request, but few need this large future.
+    Box::pin(retry(house, name, request, answer, until, seat)).await
+}
+
+/// Repeats a request that came too early, until it is served or the deadline has passed.
+async fn retry<H: House>(
+    house: &H,
+    name: Option<&str>,
+    request: Request,
+    mut answer: contract::Response,
+    until: Instant,
+    seat: &Arc<Seat>,
+) -> Result<contract::Response, Refusal> {
     let _place = seat.wait()?;
     let is_read = is_read(&request.method, &request.path);
     if !is_read && !request.headers.iter().any(is_after) {

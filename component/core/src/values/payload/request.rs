@@ -36,6 +36,15 @@ pub const SEQUENCED: &str = "dayfly-seq:";
 pub const OF_TRIGGER: &str = "\0trigger ";
 /// Client ids are random, and this long so that they cannot be guessed.
 const CLIENT_ID_BYTES: RangeInclusive<usize> = 16..=64;
+/// The bytes that a client id may contain. Comparisons would mispredict on random ids.
+static IS_ID_BYTE: [bool; 256] = {
+    let (mut table, mut byte) = ([false; 256], 0_u8);
+    while byte.is_ascii() {
+        table[byte as usize] = byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+        byte += 1;
+    }
+    table
+};
 
 /// Who has chosen an idempotency key, which decides how long it is kept and in which budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,16 +79,27 @@ impl KeyKind {
 
 /// Splits a sequenced key into all that precedes its sequence number, and that number.
 pub fn sequence(key: &[u8]) -> Option<(&[u8], u64)> {
-    let rest = key.strip_prefix(SEQUENCED.as_bytes())?;
-    let id_bytes = rest.iter().take_while(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(byte)).count();
-    let digits = rest[id_bytes..].strip_prefix(b":").filter(|digits| digits.iter().all(u8::is_ascii_digit))?;
-    let number = str::from_utf8(digits).ok()?.parse().ok()?;
-    CLIENT_ID_BYTES.contains(&id_bytes).then_some((&key[..key.len() - digits.len()], number))
+    let (client, digits) = split_client(key)?;
+    Some((client, decimal(digits)?))
 }
 
 /// The sequence number in a record, if its key is sequenced.
 pub fn sequence_of_payload(payload: &[u8]) -> Option<u64> {
-    sequence(escaped_key(payload)).map(|(_, number)| number)
+    let (_, rest) = split_client(DataType::Expiry.element(payload).get(KEY_OFFSET..)?)?;
+    decimal(rest.split(|byte| *byte == b'"').next()?)
+}
+
+/// Splits a text that starts like a sequenced key after the colon that ends its client id.
+fn split_client(text: &[u8]) -> Option<(&[u8], &[u8])> {
+    let rest = text.strip_prefix(SEQUENCED.as_bytes())?;
+    let id_bytes = rest.iter().position(|byte| !IS_ID_BYTE[usize::from(*byte)])?;
+    (rest[id_bytes] == b':' && CLIENT_ID_BYTES.contains(&id_bytes))
+        .then(|| text.split_at(SEQUENCED.len() + id_bytes + 1))
+}
+
+fn decimal(digits: &[u8]) -> Option<u64> {
+    let append = |number: u64, digit: &u8| number.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into());
+    digits.iter().try_fold(0, append).filter(|_| !digits.is_empty())
 }
 
 /// The key of a record as JSON has it, up to the first quote. A sequenced key needs no escapes.
@@ -246,4 +266,32 @@ pub fn may_share_key(one: &[u8], other: &[u8]) -> bool {
     let [one, other] = [one, other].map(|payload| DataType::Expiry.element(payload));
     let common = std::iter::zip(one, other).take_while(|(a, b)| a == b).count();
     one[..common].windows(3).any(|part| part == b"\",\"")
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::time::Timestamp;
+    use crate::values::payload::expiry::Expiry;
+
+    proptest! {
+        #[test]
+        fn a_key_and_its_record_have_the_same_sequence_number(
+            id in "[a-zA-Z0-9_-]{12,68}",
+            digits in "[0-9]{0,21}",
+            invalid in prop::option::of((r#"[+ é":]"#, any::<prop::sample::Index>())),
+        ) {
+            let mut key = format!("{SEQUENCED}{id}:{digits}");
+            if let Some((character, index)) = &invalid {
+                key.insert_str(index.index(key.len() + 1), character);
+            }
+            let expected = digits.parse().ok().filter(|_| invalid.is_none() && (16..=64).contains(&id.len()));
+            prop_assert_eq!(sequence(key.as_bytes()).map(|(_, number)| number), expected);
+            let record = serde_json::to_vec(&Recorded(key, String::new(), None)).unwrap();
+            let expiry = Expiry { stamp: Stamp::default(), at: Timestamp(1), is_lifted: false };
+            prop_assert_eq!(sequence_of_payload(&expiry.payload(DataType::GSet, &record)), expected);
+        }
+    }
 }
