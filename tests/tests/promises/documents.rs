@@ -15,7 +15,7 @@ pub const SURVIVES_HEAD: [&str; 3] = ["what happens", "a confirmed write", "prov
 pub const SURVIVES_TITLE: &str = "What a write survives";
 
 /// The sections of wit/http-api.md; another one would have to be read as well.
-const HTTP_TITLES: [&str; 5] = ["Keys and types", "Requests", "Headers", "Waiting", "Errors"];
+const HTTP_TITLES: [&str; 6] = ["Keys and types", "Requests", "Headers", "Large values", "Waiting", "Errors"];
 
 /// Words that say what a bound counts.
 const UNITS: [&str; 8] = ["bytes", "KiB", "MiB", "deep", "operations", "fields", "writers", "writes"];
@@ -61,15 +61,16 @@ pub fn guarantees(document: &str) -> Result<Vec<Chapter>> {
 pub fn http_api(document: &str) -> Result<Vec<Chapter>> {
     ensure!(titles(document) == HTTP_TITLES, "the sections are {:?} in place of {HTTP_TITLES:?}", titles(document));
     let part = |title| blocks(section(document, title)?).with_context(|| format!("in {title:?}"));
-    let [types, requests, headers, waiting, errors] = HTTP_TITLES.map(|title| part(Some(title)));
-    let [types, requests, headers, waiting, errors] = [types?, requests?, headers?, waiting?, errors?];
+    let [types, requests, headers, large, waiting, errors] = HTTP_TITLES.map(|title| part(Some(title)));
+    let [types, requests, headers, large, waiting, errors] = [types?, requests?, headers?, large?, waiting?, errors?];
     let codes = error_codes(&errors)?;
     let mut says = Vec::new();
     let mut bounds = Vec::new();
     let is_status =
         |text: &str| ["200", "204", "304"].contains(&text) || codes.iter().any(|(status, _)| status == text);
-    for sentence in
-        [&part(None)?, &types, &requests, &headers, &waiting, &errors].into_iter().flat_map(|part| statements(part))
+    for sentence in [&part(None)?, &types, &requests, &headers, &large, &waiting, &errors]
+        .into_iter()
+        .flat_map(|part| statements(part))
     {
         says.push(format!("says: {}", words(&sentence, SENTENCE_WORDS)));
         let place = words(&sentence, PLACE_WORDS);

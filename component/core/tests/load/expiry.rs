@@ -29,3 +29,16 @@ fn a_mass_expiry_is_collected_in_small_steps_and_spares_extended_keys() {
     assert_eq!(cluster.replica(0).store().root(), cluster.replica(1).store().root());
     cluster.lives.iter().for_each(|life| life.replica.store().assert_sound());
 }
+
+#[test]
+fn the_key_count_in_the_status_catches_up_with_a_mass_expiry() {
+    let mut cluster = Cluster::new(1, &config());
+    for key in 0..KEYS {
+        cluster.ok("POST", &format!("/v1/data/gcounter/{key}"), &json!({"increment": 1, "expires_in": 5}));
+    }
+    cluster.pass(6_000);
+    assert_eq!(cluster.get("/v1/data?count=true")["count"], 0);
+    assert!(cluster.get("/v1/status")["keys"].as_u64().unwrap() < KEYS as u64);
+    cluster.pass(30_000);
+    assert_eq!(cluster.get("/v1/status")["keys"], 0);
+}

@@ -141,3 +141,16 @@ fn a_cursor_outlives_its_element_unless_its_place_is_ambiguous() {
         assert_eq!(cluster.get(&target)["value"], json!([]));
     }
 }
+
+#[test]
+fn writes_between_pages_do_not_repeat_or_skip_other_elements() {
+    let (mut cluster, path) = large_set("orset");
+    let mut first = cluster.get(&format!("{path}?after="));
+    write(&mut cluster, &path, json!({"add": ["a", "z"]}));
+    for number in [0, 99] {
+        write(&mut cluster, &path, json!({"remove": [element(number)]}));
+    }
+    let rest = read_pages(&mut cluster, &format!("{path}?"), first["next"].as_str().unwrap());
+    merge(&mut first["value"], rest);
+    assert!(first["value"] == (0..99).map(element).chain(["z".to_owned()]).collect::<Value>());
+}
