@@ -19,6 +19,7 @@ mod live;
 mod records;
 mod repeats;
 mod retired;
+mod siblings;
 mod state;
 mod sums;
 mod table;

@@ -17,7 +17,7 @@ pub struct Limits {
     /// says how much a store needs. Instances times this must fit the address space: 64 TiB. Up to about 16,000
     /// instances, calls are a third faster, whatever this is: each then has all that a guest can address set aside.
     pub memory_bytes: u64,
-    /// How long one call may run before its instance is lost, in milliseconds: 10 to 60,000. A call whose thread was
+    /// How long one call may run before its instance is lost, in milliseconds: 10 to 600,000. A call whose thread was
     /// not given the processor meanwhile has up to ten times as long. 0: as long as it likes, and all calls are a sixth faster,
     /// since nothing looks for the end of their time. That is for guests that are known to return.
     pub call_ms: u32,
@@ -47,6 +47,9 @@ const TABLES_PER_COMPONENT: u32 = 4;
 
 /// What an instance needs however small its store is: for its code, and for the largest request.
 const MEMORY_FLOOR_BYTES: u64 = 64 << 20;
+/// Several times what deleting a mebibyte of small items with TTLs takes on a busy machine.
+const CALL_MS_PER_MIB: u64 = 500;
+const CALL_MS_MAX: u32 = 600_000;
 
 /// The limits of the idempotency keys that callers choose, as in `wit/idempotency.wit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,11 +73,19 @@ impl Limits {
         (7 * store_bytes + keys.budget_bytes.unwrap_or(store_bytes) + MEMORY_FLOOR_BYTES).min(ROOMY_SLOT_BYTES)
     }
 
+    /// The limits for instances with this store. One call may delete a key that fills the store, so
+    /// its time limit grows with the store.
+    pub fn for_store(instances: u32, store_bytes: u64, keys: KeyLimits) -> Self {
+        let call_ms = u32::try_from((store_bytes >> 20) * CALL_MS_PER_MIB).unwrap_or(u32::MAX);
+        let call_ms = call_ms.clamp(Self::default().call_ms, CALL_MS_MAX);
+        Self { instances, memory_bytes: Self::memory_for(store_bytes, keys), call_ms }
+    }
+
     pub(crate) fn check(&self) -> Result<(), RuntimeError> {
         let within = [
             ("instances must be 1 to 100000", (1..=100_000).contains(&self.instances)),
             ("memory_bytes must be 1048576 to 4294967296", (1 << 20..=1 << 32).contains(&self.memory_bytes)),
-            ("call_ms must be 0 or 10 to 60000", matches!(self.call_ms, 0 | 10..=60_000)),
+            ("call_ms must be 0 or 10 to 600000", matches!(self.call_ms, 0 | 10..=CALL_MS_MAX)),
             (
                 "instances times memory_bytes must be at most 64 TiB",
                 u64::from(self.instances).saturating_mul(self.memory_rounded()) <= ADDRESS_BYTES_MAX,

@@ -160,7 +160,7 @@ fn what_is_no_replica_is_refused() {
     let limits = Limits { call_ms: 9, ..limits };
     assert_eq!(
         Runtime::new(&empty, limits).expect_err("no limit"),
-        RuntimeError::Limits("call_ms must be 0 or 10 to 60000")
+        RuntimeError::Limits("call_ms must be 0 or 10 to 600000")
     );
 }
 

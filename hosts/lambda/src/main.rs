@@ -120,8 +120,7 @@ fn prepare() -> Result<Host, Unfit> {
         return Err(bad(format!("{name} is missing: Lambda and its emulators set it")));
     }
     let environment = Environment::read(variable).map_err(bad)?;
-    let memory_bytes = Limits::memory_for(environment.config.store_bytes, environment.key_limits);
-    let limits = Limits { instances: INSTANCES, memory_bytes, ..Limits::default() };
+    let limits = Limits::for_store(INSTANCES, environment.config.store_bytes, environment.key_limits);
     // The limit is for the worst case. This is enough for a full store with its views.
     let memory_bytes = 4 * environment.config.store_bytes;
     let given_mib = variable("AWS_LAMBDA_FUNCTION_MEMORY_SIZE").and_then(|mib| mib.parse::<u64>().ok());

@@ -74,8 +74,7 @@ pub fn log_mib(values: &Values) -> u64 {
 }
 
 pub fn limits(values: &Values, instances: u32) -> Limits {
-    let memory_bytes = Limits::memory_for(values.number(&STORE_MIB) << 20, key_limits(values));
-    Limits { instances, memory_bytes, ..Limits::default() }
+    Limits::for_store(instances, values.number(&STORE_MIB) << 20, key_limits(values))
 }
 
 fn key_limits(values: &Values) -> KeyLimits {

@@ -2,6 +2,7 @@
 
 use std::io::{self, Write};
 use std::net::TcpStream;
+use std::ops::Range;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::Case;
 
-pub const CASES: [Case; 8] = [
+pub const CASES: [Case; 11] = [
     ("alone", 100_000, alone),
     ("streams", 1_500, |count| streams(count, |key| format!("/v1/data/gcounter/{key}"))),
     ("prefix-streams", 1_500, |count| streams(count, |key| format!("/v1/data?prefix={key}:"))),
@@ -22,10 +23,16 @@ pub const CASES: [Case; 8] = [
     ("top-watcher", 100_000, |fields| watcher(fields, "?top=10")),
     ("triggers", 1_000, triggers),
     ("expiry", 100_000, expiry),
+    ("delete-set", 110_000, |size| deletion(size, SET, |range| json!({"add": range.collect::<Value>()}))),
+    ("delete-expiring-set", 40_000, |size| {
+        deletion(size, SET, |range| expiring(json!({"add": range.collect::<Value>()})))
+    }),
+    ("delete-expiring-map", 11_000, |size| deletion(size, MAP, |range| expiring(increments(range)))),
 ];
 
 const COUNTER: &str = "/v1/data/gcounter/visits";
 const MAP: &str = "/v1/data/map/large";
+const SET: &str = "/v1/data/orset/large";
 const BATCH: usize = 500;
 const MEASURED: Duration = Duration::from_secs(5);
 
@@ -91,7 +98,7 @@ impl Server {
     }
 }
 
-fn increments(fields: std::ops::Range<usize>) -> Value {
+fn increments(fields: Range<usize>) -> Value {
     let update: serde_json::Map<_, _> =
         fields.map(|field| (field.to_string(), json!({"type": "gcounter", "increment": 1}))).collect();
     json!({"update": update})
@@ -164,4 +171,22 @@ fn expiry(keys: usize) -> Result<Value> {
     let times = server.time_until(COUNTER, &json!({"increment": 1}), || collected.is_finished())?;
     collected.join().expect("it does not panic")?;
     Ok(times)
+}
+
+/// The deletion of one key. At ten times its default size, the key nearly fills a default store.
+fn deletion(items: usize, path: &str, operation: fn(Range<usize>) -> Value) -> Result<Value> {
+    let mut server = Server::start()?;
+    for first in (0..items).step_by(BATCH) {
+        server.send("POST", path, &operation(first..first + BATCH))?;
+    }
+    let began = Instant::now();
+    let status = server.client.send("DELETE", path, &[], &[])?.status;
+    let ms = began.elapsed().as_millis();
+    ensure!(status == 204 && server.status()?["entries"] == 0, "the key was not deleted: status {status}");
+    Ok(json!({"ms": ms}))
+}
+
+fn expiring(mut operation: Value) -> Value {
+    operation["expires_in"] = 3_600.into();
+    operation
 }

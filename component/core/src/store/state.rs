@@ -551,12 +551,6 @@ impl Store {
         newest.filter(|slot| self.table.get(*slot).writer == writer)
     }
 
-    /// Whether the key of an absent cell has other cells: fields of a map, or generations.
-    fn has_other_cells(&self, cell: &Cell) -> bool {
-        (cell.key_type.has_fields() || cell.generation > 0 || self.generation_count > 0)
-            && self.has_key(&cell.name, cell.key_type)
-    }
-
     /// The index of a cell, which is added if it is new.
     pub(super) fn cell(&mut self, cell: &Cell) -> u32 {
         match self.find(cell) {

@@ -1,0 +1,55 @@
+//! Finds out whether a cell is the only one of its key with a value, to keep the count of keys.
+
+use super::state::Store;
+use crate::values::cell::Cell;
+
+impl Store {
+    /// Whether the key of an absent cell has other values: fields of a map, or generations.
+    pub(super) fn has_other_cells(&self, cell: &Cell) -> bool {
+        (cell.key_type.has_fields() || cell.generation > 0 || self.generation_count > 0)
+            && self.siblings(cell).any(Cell::has_value)
+    }
+
+    /// The cells of the same key, nearest first.
+    ///
+    /// The TTLs of a map's fields are removed after their values, so a scan from the start of the
+    /// key would take quadratic time. This order takes O(n log n) steps to remove or add n fields.
+    fn siblings<'s>(&'s self, cell: &'s Cell) -> impl Iterator<Item = &'s Cell> {
+        let is_sibling = |other: &&Cell| (other.key_type, &other.name) == (cell.key_type, &cell.name);
+        let before = self.cell_index.range::<Cell, _>(..cell).rev().map(|(other, _)| &**other);
+        let after = self.cells_from(cell).map(|(other, _)| other);
+        let (mut before, mut after) = (before.take_while(is_sibling), after.take_while(is_sibling));
+        let pairs = std::iter::repeat_with(move || [after.next(), before.next()]);
+        pairs.take_while(|pair| pair.iter().any(Option::is_some)).flatten().flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::Write;
+    use crate::types::site::Site;
+    use crate::values::cell::DataType;
+
+    #[test]
+    fn removing_fields_before_their_ttls_takes_few_steps_in_any_order() {
+        const FIELDS: usize = 1_024;
+        for stride in [1, FIELDS - 1, 397] {
+            let mut site = Site::new(1);
+            for field in 0..FIELDS {
+                let update = format!(r#"{{"update":{{"{field}":{{"type":"ewflag","enable":true}}}},"expires_in":9}}"#);
+                site.run(DataType::Map, &update).unwrap();
+            }
+            let cells = site.store.cells_of_key("key", DataType::Map).map(|(cell, _)| cell.clone());
+            let (fields, mut steps) = (cells.filter(Cell::has_value).collect::<Vec<_>>(), 0);
+            let mut write = Write::begin(&mut site.store, site.writer, usize::MAX);
+            for field in (0..FIELDS).map(|index| &fields[index * stride % FIELDS]) {
+                assert_eq!(write.store().key_count(), 1);
+                write.drop_cell(field);
+                steps += write.store().siblings(field).take_while(|cell| !cell.has_value()).count();
+            }
+            assert_eq!((write.store().key_count(), write.store().entry_count()), (0, FIELDS));
+            assert!(steps < 20 * FIELDS, "{steps} steps with stride {stride}");
+        }
+    }
+}
