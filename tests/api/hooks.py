@@ -9,7 +9,8 @@ CONTEXT_OF_AN_EMPTY_READ = "01-01-"
 
 # Documented refusals of requests that fit the schema: by status, a pattern of their message.
 EXPECTED = {
-    400: r"(limit\)|fields and top) exclude each other|after takes the next|a key takes 1 to 1024 bytes, not \d{4}"
+    400: r"(limit\)|(fields|after) and top) exclude each other|after takes the next"
+    r"|a key takes 1 to 1024 bytes, not \d{4}"
     r"|a bcounter is deleted whole|until of this view takes|has no bound to reach|until of an? \w+ takes"
     r"|a trigger cannot decrement a bcounter|a definition takes at most|the URL (must|has)"
     r"|a call cannot have the header|takes a text in printable ASCII",

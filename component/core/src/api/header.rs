@@ -55,6 +55,7 @@ const ONCE_BYTES_MAX: usize = 255;
 
 /// The idempotency key of a write. It may stand in quotes, as the draft of its standard has it.
 pub fn once(request: &Request) -> Result<Option<Once>, Refusal> {
+    let is_retry = is_retry(&request.headers)?;
     let mut values = all(&request.headers, "idempotency-key");
     let Some(text) = values.next() else { return Ok(None) };
     let key = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
@@ -64,8 +65,14 @@ pub fn once(request: &Request) -> Result<Option<Once>, Refusal> {
     }
     let head = [&request.method, &request.path, &request.query].map(|part| part.as_bytes());
     let digest = hash(head.into_iter().chain([&request.body[..]]));
-    let is_retry = all(&request.headers, "dayfly-retry").next().is_some();
     Ok(Some(Once { key: key.to_owned(), digest, is_retry }))
+}
+
+fn is_retry(headers: &Headers) -> Result<bool, Refusal> {
+    all(headers, "dayfly-retry").try_fold(false, |_, value| match value {
+        "true" => Ok(true),
+        _ => Err(Refusal::BadRequest("dayfly-retry must be true; omit it for a first attempt".into())),
+    })
 }
 
 /// Names the claim for rights of a request that its host is to ask again.

@@ -56,6 +56,7 @@ fn a_retried_sequenced_key_is_kept_for_a_day_and_a_delayed_copy_is_rejected() {
     }
     let (status, body) = increment(&mut cluster, 0, &[("idempotency-key", &key(2, 1))]);
     assert_eq!((status, &body["error"]["code"]), (422, &json!("key_reused")));
+    assert_eq!(increment(&mut cluster, 0, &[("idempotency-key", &key(3, 1)), ("dayfly-retry", "false")]).0, 400);
     assert_eq!(retry(&mut cluster), 3);
     cluster.pass(DAY_MS - 60_000);
     assert_eq!(retry(&mut cluster), 3);
