@@ -6,6 +6,8 @@ import { PATIENCE_MS, up } from "./servers.js";
 test("values beyond the response limit are read whole", async (t) => {
   const db = new Dayfly((await up(t)).url, { deadlineMs: PATIENCE_MS });
   const elements = Array.from({ length: 80 }, (_, number) => `${100 + number}${"x".repeat(60_000)}`);
+  // Short enough for a URL.
+  elements.unshift("0");
   const [set, map] = [db.orset("large"), db.map("large")];
   const add = (element) => ({ type: "orset", add: [element] });
   for (const element of elements) {

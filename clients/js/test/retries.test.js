@@ -47,7 +47,9 @@ test("a client id is used again only after a write that needed no retry", async 
   await counter.increment(1, { idempotencyKey: sent[1]["idempotency-key"] });
   const keys = sent.map((headers) => headers["idempotency-key"].split(":"));
   const ids = [...new Set(keys.map(([, id]) => id))];
-  const attempts = keys.map(([, id, number], at) => `${ids.indexOf(id)}:${number}${sent[at]["dayfly-retry"] ? "r" : ""}`);
+  const attempts = keys.map(
+    ([, id, number], at) => `${ids.indexOf(id)}:${number}${sent[at]["dayfly-retry"] ? "r" : ""}`,
+  );
   assert.deepEqual(attempts, ["0:1", "0:2", "0:2r", "1:1", "2:1", "0:2r"]);
 });
 
@@ -72,7 +74,11 @@ test("a token of a later version goes to the server to be joined", async () => {
 test("the deadline ends a call whose fetch or token never comes", async () => {
   const never = () => new Promise(() => {});
   const write = (options) => scripted([], { deadlineMs: 50, ...options }).counter.increment();
-  await assert.rejects(write({ fetch: never }), { code: "timeout", outcome: "unknown", idempotencyKey: /^dayfly-seq:\w{24}:1$/ });
+  await assert.rejects(write({ fetch: never }), {
+    code: "timeout",
+    outcome: "unknown",
+    idempotencyKey: /^dayfly-seq:\w{24}:1$/,
+  });
   await assert.rejects(write({ token: never }), { code: "no_token", outcome: "refused" });
 });
 

@@ -6,7 +6,8 @@ from dayfly import Client, Item, op
 
 
 def test_large_values_are_read_whole() -> None:
-    elements = [f"{100 + number}{'x' * 60_000}" for number in range(80)]
+    # The first is short enough for a URL.
+    elements = ["0", *(f"{100 + number}{'x' * 60_000}" for number in range(80))]
     with cluster(1) as nodes, Client(nodes[0].url, timeout=PATIENCE, deadline=PATIENCE) as db:
         large, fields = db.orset("large"), db.map("large")
         for element in elements:
