@@ -306,7 +306,7 @@ mod tests {
         | request | answer |\n|---|---|\n| `GET /v1/keys?prefix=&limit=` | `limit` 1 to 9, else 400 |\n\
         | `POST /v1/x` `[…]`; may be `{\"delete\": true}` | with `prefer: return=minimal` 204 |\n\n\
         ## Headers\n\n| header | on | meaning |\n|---|---|---|\n| `dayfly-x: TOKEN` | all | at most 16 writers |\n\n\
-        ## Waiting\n\nSomebody waits for it.\n\n## Errors\n\n| status | codes |\n|---|---|\n| 400 | `bad` (with `allow`), `worse` with `retry-after: 1` |\n";
+        ## Large values\n\n## Waiting\n\nSomebody waits for it.\n\n## Errors\n\n| status | codes |\n|---|---|\n| 400 | `bad` (with `allow`), `worse` with `retry-after: 1` |\n";
 
     #[test]
     fn an_api_is_read() {
