@@ -1,6 +1,6 @@
 //! The response times of one client's increments at a replica that has other work.
 
-use std::io::{self, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::ops::Range;
 use std::thread;
@@ -86,10 +86,17 @@ impl Server {
     }
 
     fn time_until(&mut self, path: &str, body: &Value, is_done: impl Fn() -> bool) -> Result<Value> {
-        let mut times = Vec::new();
+        // One connection for all: beside many streams, finding a free port costs more than a write.
+        let mut connection = BufReader::new(TcpStream::connect(self.process.url().trim_start_matches("http://"))?);
+        let (body, mut times) = (body.to_string(), Vec::new());
+        let headers = format!("host: localhost\r\nprefer: return=minimal\r\ncontent-length: {}\r\n", body.len());
+        let request = format!("POST {path} HTTP/1.1\r\n{headers}\r\n{body}");
         while times.is_empty() || !is_done() {
             let began = Instant::now();
-            self.send("POST", path, body)?;
+            connection.get_mut().write_all(request.as_bytes())?;
+            let mut head = String::new();
+            while connection.read_line(&mut head)? > "\r\n".len() {}
+            ensure!(head.starts_with("HTTP/1.1 204"), "{path}: {head}");
             times.push(began.elapsed().as_micros());
         }
         times.sort_unstable();
@@ -156,7 +163,7 @@ fn triggers(count: usize) -> Result<Value> {
 fn expiry(keys: usize) -> Result<Value> {
     let mut server = Server::start()?;
     let deadline =
-        (SystemTime::now() + Duration::from_micros(2_000_000 + 25 * keys as u64)).duration_since(UNIX_EPOCH)?;
+        (SystemTime::now() + Duration::from_micros(2_000_000 + 60 * keys as u64)).duration_since(UNIX_EPOCH)?;
     for first in (0..keys).step_by(BATCH) {
         let set = |key: usize| json!({"type": "lwwregister", "key": key.to_string(), "set": 1, "expires_at": deadline.as_millis()});
         server.send("POST", "/v1/batch", &(first..first + BATCH).map(set).collect())?;
