@@ -298,7 +298,7 @@ fn a_write_that_reaches_two_replicas_of_a_local_cluster_at_once_counts_once() ->
 #[test]
 fn a_write_that_reaches_several_hosts_at_once_counts_once() -> Result<()> {
     let (cluster, state) = (fresh_cluster("repeats"), StateFolder::new()?);
-    // Each host delays its frames, so that the others apply the request too, even after a cold start.
+    // Each host delays its frames, so the others apply the request too, even after a cold start.
     let delay_ms = "500";
     let node = Node::start(&cluster, "a", &["--burst-ms", delay_ms])?;
     node.await_ready()?;
