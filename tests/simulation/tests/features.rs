@@ -23,3 +23,11 @@ fn combined_features_match_the_reference_model() {
         assert!(2 * exact > all, "the model predicts only {exact} of {all} reads exactly");
     }
 }
+
+#[test]
+fn overwriting_an_expired_item_is_safe_despite_partitions_and_lost_frames() {
+    for seed in [171_069, 178_710, 180_057] {
+        let report = run_seeds(seed..seed + 1, None);
+        assert!(report.violations.is_empty(), "{report}");
+    }
+}

@@ -258,6 +258,11 @@ impl Item<'_> {
         pieces.filter(|piece| self.lifetime_of(*piece).is_none()).map(|piece| self.name_of(piece)).collect()
     }
 
+    /// Whether a write has covered this entry at or after `time`.
+    pub fn was_written_since(&self, dot: Dot, time: Timestamp) -> bool {
+        self.covers.iter().any(|(_, cover)| !cover.is_weak && cover.time >= time && cover.dots.contains(&dot))
+    }
+
     /// Whether a statement can be removed without leaving a piece outside all lifetimes: it has no
     /// pieces, or they stay in the lifetime of another statement, which `is_substitute` accepts.
     /// `sets_ttl`: the statement does not just repeat the TTL of another write.
@@ -317,7 +322,7 @@ impl Item<'_> {
     }
 
     /// The same without its statements and covers.
-    pub(super) fn values_of(&self, lifetime: &Lifetime) -> Vec<EntryRef> {
+    pub fn values_of(&self, lifetime: &Lifetime) -> Vec<EntryRef> {
         let (store, mut entries) = (self.store, Vec::new());
         for piece in self.pieces_of(lifetime) {
             match piece {

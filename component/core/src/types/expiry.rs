@@ -101,7 +101,8 @@ pub fn write_item(
         .then(|| Expiry { stamp: Stamp(0), ..Lasting::ForEver.expiry(stamp) });
     let expiry = ttl.map(|ttl| ttl.expiry(stamp)).or(current.map(|(_, expiry)| expiry)).or(unbounded);
     let generation = if has_spans && cell.leaf.is_counter() && expiry.is_some() { generation(&item, span) } else { 0 };
-    let superseded = superseded(write, &item, cell, keeps_expired)?;
+    let superseded = superseded(write, &item, cell, has_spans)?;
+    let follows_deadline = has_spans && !item.lifetimes().is_empty();
 
     let made = write.made();
     if let (Some(_), Some((_, replaced))) = (ttl, current) {
@@ -109,10 +110,21 @@ pub fn write_item(
     }
     write.drop_entries(superseded);
     apply(write, &cell.in_generation(generation))?;
-    match expiry.filter(|_| ttl.is_some() || write.made() > made) {
+    match expiry {
+        _ if ttl.is_none() && write.made() == made => Ok(()),
         Some(expiry) => state(write, (cell, element), expiry, has_spans.then_some(span)),
+        None if follows_deadline => record_write_time(write, (cell, element)),
         None => Ok(()),
     }
+}
+
+/// Covers a write that has no TTL and follows a deadline. The cover lies in no lifetime. It keeps a
+/// peer whose clock has not reached that deadline from assigning the write to the old lifetime.
+fn record_write_time(write: &mut Write<'_>, (cell, element): (&Cell, &[u8])) -> Result<(), Refusal> {
+    let (item, now) = (write.store().item(cell, element), write.store().now());
+    let (dots, replaced) = (item.uncovered(), item.obsolete_covers().collect::<Vec<_>>());
+    write.drop_entries(replaced);
+    put_cover(write, (cell, element), &Cover { time: now, review_at: now, is_weak: false, dots })
 }
 
 /// The generation in which a counter counts: the oldest of the current lifetime, or a new one.
@@ -125,18 +137,26 @@ fn generation(item: &Item<'_>, span: Span) -> u64 {
     oldest.unwrap_or(span.written.0.max(1))
 }
 
-/// The entries of expired lifetimes that a write removes.
-fn superseded(write: &Write<'_>, item: &Item<'_>, cell: &Cell, keeps_expired: bool) -> Result<Vec<EntryRef>, Refusal> {
+/// The entries of expired lifetimes that a write removes. Statements with spans wait for garbage
+/// collection, because entries that this replica has not received may depend on them.
+fn superseded(write: &Write<'_>, item: &Item<'_>, cell: &Cell, has_spans: bool) -> Result<Vec<EntryRef>, Refusal> {
     let store = write.store();
     let expired: Vec<&Lifetime> = item.lifetimes().iter().filter(|it| it.has_expired(store.now())).collect();
-    let kept = if keeps_expired { KEPT_LIFETIMES } else { 0 };
+    let kept = if has_spans { KEPT_LIFETIMES } else { 0 };
     let dropped = expired.get(kept..expired.len().saturating_sub(kept)).unwrap_or_default();
-    let is_emptied = |it: &Lifetime| it.may_be_half_collected(store.now()) && item.pieces_of(it).is_empty();
-    let entries: Vec<EntryRef> =
+    let overwrites = has_spans && !cell.leaf.merges_entries();
+    let is_emptied =
+        |it: &Lifetime| !overwrites && it.may_be_half_collected(store.now()) && item.pieces_of(it).is_empty();
+    let mut entries: Vec<EntryRef> =
         dropped.iter().filter(|it| !is_emptied(it)).flat_map(|lifetime| item.entries_of(lifetime)).collect();
-    if store.ttl_format == TtlFormat::Undecided && !keeps_expired && cell.leaf.merges_entries() && !entries.is_empty() {
+    if store.ttl_format == TtlFormat::Undecided && !has_spans && cell.leaf.merges_entries() && !entries.is_empty() {
         // A peer may have an extension, and this replica will soon know whether it can keep them.
         return Err(Refusal::NotYet);
+    }
+    if overwrites {
+        entries.extend(expired.iter().flat_map(|lifetime| item.values_of(lifetime)));
+        entries.sort_unstable_by_key(|entry| store.dot(*entry));
+        entries.dedup();
     }
     Ok(entries)
 }
@@ -196,7 +216,9 @@ pub fn remove(write: &mut Write<'_>, cell: &Cell, element: &[u8]) {
     let (item, is_observed) = (store.item(cell, element), |entry: &EntryRef| write.may_remove(*entry));
     let mut needed = Vec::new();
     for lifetime in item.lifetimes() {
-        if lifetime.may_be_half_collected(store.now()) {
+        // A peer may have missed the frame that overwrote the expired values.
+        let may_be_overwritten = !cell.leaf.merges_entries() && item.has_spans() && lifetime.has_expired(store.now());
+        if may_be_overwritten || lifetime.may_be_half_collected(store.now()) {
             needed.extend(item.metadata_of(lifetime));
         } else if write.observed().is_some() && !item.pieces_of(lifetime).is_empty() {
             let has_later_statement = !lifetime.statements().all(|entry| is_observed(&entry));
@@ -227,7 +249,8 @@ impl Uncovered {
     pub fn find(store: &Store, (cell, element): &ItemKey) -> Option<Self> {
         let item = store.item(cell, element);
         let lifetime = governing(store, &item, cell).filter(|lifetime| !lifetime.expiry.is_lifted)?;
-        let (time, review_at, dots) = (lifetime.span.born.max(store.now()), lifetime.expiry.at, item.uncovered());
+        let (time, review_at, mut dots) = (lifetime.span.born.max(store.now()), lifetime.expiry.at, item.uncovered());
+        dots.retain(|dot| !item.was_written_since(*dot, review_at));
         // Weak, since a statement that has expired them may be on its way.
         (!dots.is_empty()).then_some(Self(Cover { time, review_at, is_weak: true, dots }))
     }

@@ -87,6 +87,50 @@ fn a_write_between_the_two_collections_revives_nothing_at_a_peer() {
 }
 
 #[test]
+fn overwriting_an_expired_value_keeps_a_concurrent_one_expired() {
+    let (register, mut first, mut second) = (DataType::MvRegister, at(Site::new(1), 0), at(Site::new(2), 0));
+    run(&mut first, register, r#"{"set":"concurrent","expires_in":10}"#);
+    second.set_clock(Timestamp(START + 100));
+    run(&mut second, register, r#"{"set":"old","expires_in":1}"#);
+    first.take(&second);
+    set_clocks([&mut first, &mut second], 2_000);
+    assert_eq!(first.read(register), None);
+
+    run(&mut second, register, r#"{"set":"new"}"#);
+    first.take(&second);
+    assert_eq!(first.read(register).as_deref(), Some(r#"["new"]"#));
+
+    first.set_time(Timestamp(START + 60_000));
+    assert_eq!(first.read(register).as_deref(), Some(r#"["new"]"#));
+    assert_eq!(first.store.entry_count(), 1);
+}
+
+#[test]
+fn a_peer_with_a_slow_clock_leaves_a_write_after_the_deadline_without_a_ttl() {
+    let (register, mut writer, mut slow) = (DataType::LwwRegister, at(Site::new(1), 0), at(Site::new(2), 900));
+    run(&mut writer, register, r#"{"set":"old","expires_in":1}"#);
+    writer.set_clock(Timestamp(START + 1_100));
+    for _ in 0..10 {
+        run(&mut writer, register, r#"{"set":"new"}"#);
+    }
+    assert_eq!(writer.store.entry_count(), 3, "the value, its cover and the expired statement");
+
+    slow.store.join(&piece(&writer, 1));
+    let item = slow.store.take_changed_items().pop_first().unwrap();
+    assert!(Uncovered::find(&slow.store, &item).is_none());
+}
+
+#[test]
+fn a_register_that_expires_repeatedly_without_collection_stays_small() {
+    let mut site = Site::new(1);
+    for second in 0..200 {
+        site.set_clock(Timestamp(START + 1_000 * second));
+        run(&mut site, DataType::LwwRegister, r#"{"set":1,"expires_in":0.5}"#);
+    }
+    assert_eq!(site.store.entry_count(), 2 * KEPT_LIFETIMES + 2);
+}
+
+#[test]
 fn elements_end_one_by_one() {
     for data_type in [DataType::GSet, DataType::OrSet, DataType::RwSet] {
         let mut site = at(Site::new(1), 0);
