@@ -26,7 +26,7 @@ fn combined_features_match_the_reference_model() {
 
 #[test]
 fn overwriting_an_expired_item_is_safe_despite_partitions_and_lost_frames() {
-    for seed in [171_069, 178_710, 180_057] {
+    for seed in [171_069, 178_710, 180_057, 198_435] {
         let report = run_seeds(seed..seed + 1, None);
         assert!(report.violations.is_empty(), "{report}");
     }

@@ -118,7 +118,8 @@ impl Store {
         let (mut gone, mut kept) = (DotSet::default(), Vec::new());
         for (cell, element) in &items {
             let item = self.item(cell, element);
-            let mut entries: Vec<EntryRef> = item.obsolete_covers().collect();
+            let mut entries: Vec<EntryRef> =
+                item.obsolete_covers().filter(|it| !item.is_marker_after(*it, horizon)).collect();
             for lifetime in item.lifetimes().iter().filter(|lifetime| lifetime.expiry.at <= horizon) {
                 let values = if lifetime.expiry.is_lifted { Vec::new() } else { item.values_of(lifetime) };
                 // The deadline of an `ivar` is chosen by its claims, and would change without them.

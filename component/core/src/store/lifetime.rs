@@ -136,7 +136,7 @@ impl Store {
             }
         }
         let mut covered = BTreeMap::new();
-        for (_, Cover { time, is_weak, dots, .. }) in &covers {
+        for (_, Cover { time, is_weak, dots, .. }) in covers.iter().filter(|(_, cover)| !cover.is_marker()) {
             let Some(index) = lifetimes.iter().position(|lifetime| lifetime.includes(*time)) else { continue };
             for dot in dots {
                 let known = covered.entry((*is_weak, *dot)).or_insert(index);
@@ -258,9 +258,14 @@ impl Item<'_> {
         pieces.filter(|piece| self.lifetime_of(*piece).is_none()).map(|piece| self.name_of(piece)).collect()
     }
 
-    /// Whether a write has covered this entry at or after `time`.
+    /// Whether a marker shows that this entry was written at or after `time`.
     pub fn was_written_since(&self, dot: Dot, time: Timestamp) -> bool {
-        self.covers.iter().any(|(_, cover)| !cover.is_weak && cover.time >= time && cover.dots.contains(&dot))
+        self.covers.iter().any(|(_, cover)| cover.is_marker() && cover.time >= time && cover.dots.contains(&dot))
+    }
+
+    /// Whether this entry is a marker from after `time`.
+    pub(super) fn is_marker_after(&self, entry: EntryRef, time: Timestamp) -> bool {
+        self.covers.iter().any(|(it, cover)| *it == entry && cover.is_marker() && cover.time > time)
     }
 
     /// Whether a statement can be removed without leaving a piece outside all lifetimes: it has no

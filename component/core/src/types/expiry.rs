@@ -118,13 +118,13 @@ pub fn write_item(
     }
 }
 
-/// Covers a write that has no TTL and follows a deadline. The cover lies in no lifetime. It keeps a
-/// peer whose clock has not reached that deadline from assigning the write to the old lifetime.
+/// Marks a write that has no TTL and follows a deadline. This keeps a peer whose clock has not
+/// reached that deadline from assigning the write to the old lifetime.
 fn record_write_time(write: &mut Write<'_>, (cell, element): (&Cell, &[u8])) -> Result<(), Refusal> {
     let (item, now) = (write.store().item(cell, element), write.store().now());
     let (dots, replaced) = (item.uncovered(), item.obsolete_covers().collect::<Vec<_>>());
     write.drop_entries(replaced);
-    put_cover(write, (cell, element), &Cover { time: now, review_at: now, is_weak: false, dots })
+    put_cover(write, (cell, element), &Cover::marker(now, dots))
 }
 
 /// The generation in which a counter counts: the oldest of the current lifetime, or a new one.

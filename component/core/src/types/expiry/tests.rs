@@ -113,7 +113,7 @@ fn a_peer_with_a_slow_clock_leaves_a_write_after_the_deadline_without_a_ttl() {
     for _ in 0..10 {
         run(&mut writer, register, r#"{"set":"new"}"#);
     }
-    assert_eq!(writer.store.entry_count(), 3, "the value, its cover and the expired statement");
+    assert_eq!(writer.store.entry_count(), 3, "the value, its marker and the expired statement");
 
     slow.store.join(&piece(&writer, 1));
     let item = slow.store.take_changed_items().pop_first().unwrap();

@@ -99,6 +99,16 @@ impl Expiry {
 }
 
 impl Cover {
+    /// A cover that only records when these entries were written, and assigns them to no lifetime.
+    pub fn marker(time: Timestamp, dots: Vec<Dot>) -> Self {
+        Self { time, review_at: time, is_weak: false, dots }
+    }
+
+    /// Whether it was made by [`Self::marker`].
+    pub fn is_marker(&self) -> bool {
+        !self.is_weak && self.review_at == self.time
+    }
+
     /// Encodes it.
     pub fn payload(&self, leaf: DataType, element: &[u8]) -> Vec<u8> {
         let dots = &self.dots[..self.dots.len().min(COVER_DOTS_MAX)];
