@@ -31,3 +31,9 @@ fn overwriting_an_expired_item_is_safe_despite_partitions_and_lost_frames() {
         assert!(report.violations.is_empty(), "{report}");
     }
 }
+
+#[test]
+fn an_ivar_does_not_take_the_ttl_of_a_losing_claim_after_a_deletion() {
+    let report = run_seeds(208_765..208_766, None);
+    assert!(report.violations.is_empty(), "{report}");
+}

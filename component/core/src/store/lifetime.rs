@@ -234,7 +234,17 @@ impl Item<'_> {
             Piece::Generation(born) => self.lifetime_at(Timestamp(born)),
             Piece::Entry(_) => self.lifetime_by_statement(dot),
         };
-        covered(false).or_else(|| own().into_iter().chain(covered(true)).min_by_key(|lifetime| lifetime.span.born))
+        let weak = || covered(true).filter(|lifetime| !self.beats_claims_of(piece, lifetime));
+        covered(false).or_else(|| own().into_iter().chain(weak()).min_by_key(|lifetime| lifetime.span.born))
+    }
+
+    /// Whether a piece of an `ivar` wins against every claim that set a TTL in this lifetime. Its
+    /// weak cover was then made for an earlier winner, which has been deleted.
+    fn beats_claims_of(&self, piece: Piece, lifetime: &Lifetime) -> bool {
+        let (DataType::IVar, Piece::Entry(entry)) = (self.cell.leaf, piece) else { return false };
+        let stamp = Stamp::of_payload(self.store.payload(entry));
+        lifetime.statements.iter().all(|statement| statement.claim.is_some_and(|claim| stamp < claim))
+            && !self.covers.iter().any(|(_, cover)| !cover.is_weak && lifetime.includes(cover.time))
     }
 
     fn lifetime_by_statement(&self, dot: Dot) -> Option<&Lifetime> {
@@ -258,9 +268,11 @@ impl Item<'_> {
         pieces.filter(|piece| self.lifetime_of(*piece).is_none()).map(|piece| self.name_of(piece)).collect()
     }
 
-    /// Whether a marker shows that this entry was written at or after `time`.
-    pub fn was_written_since(&self, dot: Dot, time: Timestamp) -> bool {
-        self.covers.iter().any(|(_, cover)| cover.is_marker() && cover.time >= time && cover.dots.contains(&dot))
+    /// Whether an uncovered entry should get a weak cover into this lifetime: it has none yet, and
+    /// no marker shows that it was written after the deadline.
+    pub fn needs_weak_cover(&self, dot: Dot, lifetime: &Lifetime) -> bool {
+        let mut covers = self.covers.iter().map(|(_, cover)| cover).filter(|cover| cover.dots.contains(&dot));
+        !covers.any(|it| if it.is_marker() { it.time >= lifetime.expiry.at } else { lifetime.includes(it.time) })
     }
 
     /// Whether this entry is a marker from after `time`.

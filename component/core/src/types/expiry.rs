@@ -250,7 +250,7 @@ impl Uncovered {
         let item = store.item(cell, element);
         let lifetime = governing(store, &item, cell).filter(|lifetime| !lifetime.expiry.is_lifted)?;
         let (time, review_at, mut dots) = (lifetime.span.born.max(store.now()), lifetime.expiry.at, item.uncovered());
-        dots.retain(|dot| !item.was_written_since(*dot, review_at));
+        dots.retain(|dot| item.needs_weak_cover(*dot, lifetime));
         // Weak, since a statement that has expired them may be on its way.
         (!dots.is_empty()).then_some(Self(Cover { time, review_at, is_weak: true, dots }))
     }
