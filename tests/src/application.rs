@@ -16,8 +16,8 @@ use serde_json::Value;
 
 use crate::client::Client;
 use crate::node::broker_url;
-use crate::port::free_port;
 use crate::status::Status;
+use dayfly_test_support::port::free_port;
 
 /// What the test command tells (xtask/src/spin.rs): the folder of the application for the newer Spin.
 const PACKAGE_VARIABLE: &str = "DAYFLY_SPIN_PACKAGE";
@@ -30,7 +30,7 @@ const POLL: Duration = Duration::from_millis(20);
 /// What runs applications.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Platform {
-    /// `spin-platform`, of this repository.
+    /// `spin-emulator`, of this repository.
     Ours,
     /// `spin up`.
     Real,
@@ -199,7 +199,7 @@ impl Application {
     pub fn status(&self) -> Result<Status> {
         let answer = self.get("/v1/status")?;
         ensure!(answer.status == 200, "{} {}", answer.status, String::from_utf8_lossy(&answer.body));
-        serde_json::from_slice(&answer.body).context("the status is not as wit/http-api.md has it")
+        serde_json::from_slice(&answer.body).context("the status is not as docs/http-api.md has it")
     }
 
     /// Keeps an instance awake by a linger request, and waits until that is over. Gives its lines.
@@ -307,9 +307,9 @@ fn package() -> Result<PathBuf> {
 fn ours() -> Result<Command> {
     let own = env::current_exe()?;
     let mut folders = own.ancestors().skip(1).take(2);
-    let file = folders.find_map(|folder| Some(folder.join("spin-platform")).filter(|file| file.is_file()));
+    let file = folders.find_map(|folder| Some(folder.join("spin-emulator")).filter(|file| file.is_file()));
     let file =
-        file.context("no program `spin-platform` beside this test: run the tests by `cargo xtask test --all`")?;
+        file.context("no program `spin-emulator` beside this test: run the tests by `cargo xtask test --all`")?;
     let mut command = Command::new(file);
     let package = package()?;
     command.arg("--compiled").arg(package.with_file_name("compiled")).arg("--from").arg(package);

@@ -18,10 +18,10 @@ use dayfly_conformance::text::Variables;
 
 use crate::client::Client;
 use crate::native::too_slow;
-use crate::patience::await_that;
 use crate::process::Process;
 use crate::status::Status;
 use crate::told::told;
+use dayfly_test_support::poll::await_that;
 
 /// Where the tests' RabbitMQ is.
 pub const BROKER_VARIABLE: &str = "DAYFLY_TEST_BROKER";
@@ -102,7 +102,7 @@ impl Node {
     /// Its status.
     pub fn status(&self) -> Result<Status> {
         let answer = self.client()?.get("/v1/status")?;
-        serde_json::from_slice(&answer.body).context("the status is not as wit/http-api.md has it")
+        serde_json::from_slice(&answer.body).context("the status is not as docs/http-api.md has it")
     }
 
     /// Waits until it has the whole database and the broker.

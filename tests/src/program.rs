@@ -16,9 +16,9 @@ use serde_json::Value;
 
 use crate::client::Client;
 use crate::native::too_slow;
-use crate::patience::await_that;
 use crate::process::Process;
 use crate::status::Status;
+use dayfly_test_support::poll::await_that;
 
 /// How often the roots are compared while things settle.
 const POLL: Duration = Duration::from_millis(20);
@@ -197,7 +197,7 @@ impl ProgramStage {
     fn status(&mut self, label: &str) -> Result<Status> {
         let request = Request { method: "GET".into(), path: "/v1/status".into(), ..Request::default() };
         let answer = self.request(label, &request, false)?;
-        serde_json::from_slice(&answer.body).context("the status is not as wit/http-api.md has it")
+        serde_json::from_slice(&answer.body).context("the status is not as docs/http-api.md has it")
     }
 
     /// Deletes every key, so that the program can serve another scenario.

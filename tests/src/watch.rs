@@ -18,9 +18,9 @@ use crate::client::Client;
 use crate::function::{read_answer, url_event};
 use crate::lambda::{variables, wake_event};
 use crate::node::broker_url;
-use crate::port::free_port;
 use crate::serverless::{Environment, Environments};
 use crate::told::Told;
+use dayfly_test_support::port::free_port;
 
 /// How long anything that is awaited may take on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);

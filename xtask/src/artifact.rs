@@ -11,7 +11,7 @@ use crate::tally::Tally;
 use crate::workspace::Workspace;
 
 /// The replica component's own WIT, as printed, in the checkout.
-pub const REPLICA_GOLDEN: &str = "tests/golden/component.wit";
+pub const REPLICA_GOLDEN: &str = "tests/fixtures/golden/component.wit";
 
 /// All that the replica component may import. A host that simulates has a virtual one of each.
 pub const REPLICA_IMPORTS: [&str; 2] = ["wasi:clocks/wall-clock", "wasi:random/random"];

@@ -85,7 +85,7 @@ pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &Component, 
             debian::install_servers("what the bench compares with", &PEERS.join(" "))?;
         }
         // What it runs is a program beside the bench, and optimised like it.
-        if let Some((_, program)) = [(HTTP, "dayfly"), (WATCHES, "dayfly"), (COSTS, "dayfly"), (SPIN, "spin-platform")]
+        if let Some((_, program)) = [(HTTP, "dayfly"), (WATCHES, "dayfly"), (COSTS, "dayfly"), (SPIN, "spin-emulator")]
             .iter()
             .find(|(name, _)| *name == bench)
         {

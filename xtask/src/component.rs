@@ -66,7 +66,7 @@ pub fn write_if_new(path: &Path, bytes: &[u8]) -> Result<bool> {
 /// Beginnings of paths that tell the machine, none of which may stand in what is built. Each names a folder well below the
 /// root: `/src` alone would be found in any component that was built there, as a part of other paths.
 pub fn machine_paths(workspace: &Workspace, toolchain: &Toolchain) -> Result<Vec<String>> {
-    let sources = ["component", "hosts"].map(|folder| workspace.root.join(folder));
+    let sources = ["component", "crates", "hosts"].map(|folder| workspace.root.join(folder));
     let mut folders = sources.to_vec();
     folders.extend([workspace.target.clone(), cargo_home()?.join("registry")]);
     if let Toolchain::Rustup { sysroot } = toolchain {

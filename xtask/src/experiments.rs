@@ -13,7 +13,7 @@ use crate::workspace::Workspace;
 
 /// The document, and the list of its tables and runs. Both within the checkout.
 const DOCUMENT: &str = "docs/experiments.md";
-const LIST: &str = "experiments/tables.toml";
+const LIST: &str = "crates/experiments/tables.toml";
 
 #[derive(Args, Clone, Debug, PartialEq, Eq)]
 pub struct Choice {

@@ -24,7 +24,7 @@ const REPOSITORY: &str = "dayfly-test-install";
 /// Optimising them would take most of the time, and shows nothing about installing.
 const UNOPTIMISED: [&str; 10] = [
     "dayfly",
-    "dayfly-commands",
+    "dayfly-cli",
     "dayfly-engine",
     "dayfly-experiments",
     "hyper",

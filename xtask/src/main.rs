@@ -23,8 +23,6 @@ mod matrix;
 mod members;
 mod mutations;
 mod packages;
-#[path = "../../tests/src/port.rs"]
-mod port;
 mod program;
 mod pypi;
 mod rabbitmq;
@@ -95,7 +93,7 @@ enum Task {
     /// Test the clients, the page, the examples and the OpenAPI spec against the program, with their lints.
     ///
     /// It installs Chromium and its tools from npm and PyPI, and starts a RabbitMQ of its own. It needs Node.js 20 or later.
-    /// With --program, the suite `web` needs lambda-platform and spin-platform beside the program, and the folders of
+    /// With --program, the suite `web` needs lambda-platform and spin-emulator beside the program, and the folders of
     /// their packages in DAYFLY_TEST_LAMBDA and DAYFLY_SPIN_PACKAGE.
     TestClients {
         /// Only these suites.
@@ -141,7 +139,7 @@ enum Task {
         /// Commits, such as HEAD^, whose components are built and tried; usually those of tests/upgrade.toml.
         commits: Vec<String>,
     },
-    /// Write the fixture tests/stored/NAME with this version, for testing later versions against.
+    /// Write the fixture tests/fixtures/stored/NAME with this version, for testing later versions against.
     Store {
         /// The name of the fixture: the version, or its commit.
         name: String,

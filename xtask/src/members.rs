@@ -82,15 +82,41 @@ mod tests {
     #[test]
     fn every_workspace_member_is_tested_by_exactly_one_step() -> Result<()> {
         let workspace = Workspace::find()?;
-        let manifest = |directory: &str| -> Result<toml::Table> {
-            Ok(fs::read_to_string(workspace.root.join(directory).join("Cargo.toml"))?.parse()?)
-        };
         let native = tested_natively(&workspace)?;
         let tested = [native.iter().map(String::as_str).collect(), program::PACKAGES.to_vec(), vec![XTASK, SPIN_GUEST]];
-        for member in manifest(".")?["workspace"]["members"].as_array().context("no members")? {
-            let package = manifest(member.as_str().context("not a path")?)?;
-            let steps = tested.iter().flatten().filter(|name| package["package"]["name"].as_str() == Some(name));
+        let members = command::capture(workspace.cargo().args(["tree", "--workspace", "--depth", "0"]))?;
+        for member in members.lines().filter_map(|line| line.split_whitespace().next()) {
+            let steps = tested.iter().flatten().filter(|name| **name == member);
             assert_eq!(steps.count(), 1, "{member}");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn every_integration_directory_is_a_test_target() -> Result<()> {
+        let tests = Workspace::find()?.root.join("tests");
+        let manifest = fs::read_to_string(tests.join("Cargo.toml"))?;
+        for entry in tests.join("integration").read_dir()? {
+            let path = format!("\"integration/{}/main.rs\"", entry?.file_name().display());
+            assert!(manifest.contains(&path), "tests/Cargo.toml has no [[test]] for {path}");
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn shipped_crates_have_no_unwanted_dependencies() -> Result<()> {
+        let workspace = Workspace::find()?;
+        let tree = |package| {
+            command::capture(workspace.cargo().args(["tree", "--edges", "normal,build", "--package", package]))
+        };
+        let cli = tree("dayfly-cli")?;
+        assert!(!cli.contains("wasmtime") && !cli.contains("dayfly-experiments"), "{cli}");
+        let tests = workspace.root.join("tests").display().to_string();
+        for host in ["dayfly", "dayfly-lambda", SPIN_GUEST] {
+            let tree = tree(host)?;
+            for unwanted in [&tests, "dayfly-test-support", "dayfly-core"] {
+                assert!(!tree.contains(unwanted), "{host} depends on {unwanted}");
+            }
         }
         Ok(())
     }

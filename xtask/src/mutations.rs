@@ -126,12 +126,13 @@ struct Bench {
 }
 
 /// The packages of the bench, in place of those of the workspace.
-const MEMBERS: [&str; 5] = ["component/core", "component/keys", "hosts/amqp", "hosts/broker", "tests/simulation"];
+const MEMBERS: [&str; 6] =
+    ["component/core", "component/crypto", "crates/amqp", "crates/host", "crates/test-support", "tests/simulation"];
 
 impl Bench {
     fn prepare(workspace: &Workspace) -> Result<Self> {
         let folder = workspace.target.join("mutations");
-        for old in ["component", "hosts", "tests"] {
+        for old in ["component", "crates", "tests"] {
             workspace.cleared(folder.join(old))?;
         }
         fs::create_dir_all(&folder)?;
@@ -145,7 +146,7 @@ impl Bench {
                 copy(&source, &folder.join(&part))?;
             }
         }
-        copy(&workspace.root.join("tests/golden"), &folder.join("tests/golden"))?;
+        copy(&workspace.root.join("tests/fixtures/golden"), &folder.join("tests/fixtures/golden"))?;
         let cargo = workspace.cargo().get_program().to_owned();
         Ok(Self { folder, core: workspace.root.join("component/core/src"), cargo })
     }

@@ -67,18 +67,15 @@ pub fn cargo_build(workspace: &Workspace, component: &Component, profile: &str) 
 }
 
 /// Those packages; the simulation, whose virtual hours take minutes in any other profile; and what shares their dependencies.
-pub const PACKAGES: [&str; 12] = [
-    "dayfly-bucket",
-    "dayfly-caller",
-    "dayfly-commands",
+pub const PACKAGES: [&str; 9] = [
+    "dayfly-cli",
     "dayfly-conformance",
-    "dayfly-cost",
     "dayfly-engine",
     "dayfly-experiments",
     "dayfly",
     "dayfly-lambda",
     "dayfly-simulation",
-    "dayfly-spin-platform",
+    "dayfly-spin-emulator",
     "dayfly-tests",
 ];
 

@@ -15,8 +15,8 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::command;
 use crate::conda;
 use crate::debian;
-use crate::port::free_port;
 use crate::workspace::Workspace;
+use dayfly_test_support::port::free_port;
 
 /// Tells tests the URL of a broker.
 pub const URL_VARIABLE: &str = "DAYFLY_TEST_BROKER";

@@ -53,14 +53,14 @@ const RELEASES: [Release; 2] = [
         version: "4.1",
         feature: "sdk-7",
         folder: "dayfly-spin",
-        golden: "tests/golden/spin.wit",
+        golden: "tests/fixtures/golden/spin.wit",
         tests: "spin_guest",
     },
     Release {
         version: "4.0",
         feature: "sdk-6",
         folder: "dayfly-spin-4.0",
-        golden: "tests/golden/spin-4.0.wit",
+        golden: "tests/fixtures/golden/spin-4.0.wit",
         tests: "spin_4_0_guest",
     },
 ];

@@ -58,7 +58,7 @@ const ONLY_OF_ALL: [&str; 14] = [
     "restart",
     "security",
     "spin",
-    "spin_platform",
+    "spin_emulator",
     "spin_restart",
     "stored",
     "upgrade",

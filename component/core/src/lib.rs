@@ -40,7 +40,7 @@ mod values;
 mod views;
 mod wire;
 
-pub use dayfly_keys as keys;
+pub use dayfly_crypto as keys;
 // What else tests and benchmarks use, without its layer.
 pub use ids::{clock, digest, dot, intervals};
 pub use spread::snapshot;

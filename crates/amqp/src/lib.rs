@@ -27,6 +27,8 @@ mod publication;
 mod queue;
 mod refusal;
 mod secret;
+#[cfg(feature = "session")]
+pub mod session;
 mod source;
 mod url;
 

@@ -39,8 +39,8 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use crate::{DeliveryLimit, Ledger, Refusal};
 use amq_protocol::protocol::{AMQPClass, connection};
-use dayfly_amqp::{DeliveryLimit, Ledger, Refusal};
 
 pub use address::Address;
 use consuming::Anyone;
@@ -90,7 +90,7 @@ pub struct Session {
     pulse: Pulse,
     /// Per channel, from the first: what was asked and is not answered.
     asked: [VecDeque<Request>; CHANNELS],
-    /// Queues that exist as another type than they were to be, and which of [`dayfly_amqp::Queue::ways`] they are declared in.
+    /// Queues that exist as another type than they were to be, and which of [`crate::Queue::ways`] they are declared in.
     ways: BTreeMap<String, usize>,
     /// The delivery limit that means "unlimited" on this broker; known once it has greeted.
     unlimited: DeliveryLimit,

@@ -6,6 +6,8 @@ mod client;
 mod conformance;
 mod keep;
 mod load;
+pub mod pricing;
+mod progress;
 
 pub use client::arguments::duration;
 pub use client::data::{DeleteArgs, GetArgs, UpdateArgs, delete, get, update};
@@ -22,3 +24,4 @@ pub use client::{Failure, text};
 pub use conformance::{ConformanceArgs, run as conformance};
 pub use keep::{KeepArgs, run as keep};
 pub use load::{LoadArgs, run as load};
+pub use progress::Progress;

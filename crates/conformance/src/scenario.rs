@@ -1,4 +1,4 @@
-//! Scenarios: what a client and the platform do, and what must be seen, as data. Files in `tests/scenarios/` hold them;
+//! Scenarios: what a client and the platform do, and what must be seen, as data. Files in `crates/conformance/scenarios/` hold them;
 //! `scenarios/README.md` explains each step. Reading is strict: an unknown field, verb or table is an error.
 
 use std::path::{Path, PathBuf};

@@ -4,34 +4,34 @@ use anyhow::{Context, Result};
 
 use crate::scenario::{Scenario, parse};
 
-/// The files of `tests/scenarios`, in the order of their names.
+/// The files of `crates/conformance/scenarios`, in the order of their names.
 const FILES: [(&str, &str); 26] = [
-    ("batch.toml", include_str!("../../scenarios/batch.toml")),
-    ("bootstrap.toml", include_str!("../../scenarios/bootstrap.toml")),
-    ("bounded.toml", include_str!("../../scenarios/bounded.toml")),
-    ("broker.toml", include_str!("../../scenarios/broker.toml")),
-    ("checkpoint.toml", include_str!("../../scenarios/checkpoint.toml")),
-    ("combining.toml", include_str!("../../scenarios/combining.toml")),
-    ("context.toml", include_str!("../../scenarios/context.toml")),
-    ("counters.toml", include_str!("../../scenarios/counters.toml")),
-    ("deletion.toml", include_str!("../../scenarios/deletion.toml")),
-    ("expiry.toml", include_str!("../../scenarios/expiry.toml")),
-    ("flags.toml", include_str!("../../scenarios/flags.toml")),
-    ("frames.toml", include_str!("../../scenarios/frames.toml")),
-    ("freeze.toml", include_str!("../../scenarios/freeze.toml")),
-    ("keys.toml", include_str!("../../scenarios/keys.toml")),
-    ("lasp.toml", include_str!("../../scenarios/lasp.toml")),
-    ("limits.toml", include_str!("../../scenarios/limits.toml")),
-    ("maps.toml", include_str!("../../scenarios/maps.toml")),
-    ("members.toml", include_str!("../../scenarios/members.toml")),
-    ("reads.toml", include_str!("../../scenarios/reads.toml")),
-    ("registers.toml", include_str!("../../scenarios/registers.toml")),
-    ("repair.toml", include_str!("../../scenarios/repair.toml")),
-    ("repeats.toml", include_str!("../../scenarios/repeats.toml")),
-    ("requests.toml", include_str!("../../scenarios/requests.toml")),
-    ("sets.toml", include_str!("../../scenarios/sets.toml")),
-    ("triggers.toml", include_str!("../../scenarios/triggers.toml")),
-    ("views.toml", include_str!("../../scenarios/views.toml")),
+    ("batch.toml", include_str!("../scenarios/batch.toml")),
+    ("bootstrap.toml", include_str!("../scenarios/bootstrap.toml")),
+    ("bounded.toml", include_str!("../scenarios/bounded.toml")),
+    ("broker.toml", include_str!("../scenarios/broker.toml")),
+    ("checkpoint.toml", include_str!("../scenarios/checkpoint.toml")),
+    ("combining.toml", include_str!("../scenarios/combining.toml")),
+    ("context.toml", include_str!("../scenarios/context.toml")),
+    ("counters.toml", include_str!("../scenarios/counters.toml")),
+    ("deletion.toml", include_str!("../scenarios/deletion.toml")),
+    ("expiry.toml", include_str!("../scenarios/expiry.toml")),
+    ("flags.toml", include_str!("../scenarios/flags.toml")),
+    ("frames.toml", include_str!("../scenarios/frames.toml")),
+    ("freeze.toml", include_str!("../scenarios/freeze.toml")),
+    ("keys.toml", include_str!("../scenarios/keys.toml")),
+    ("lasp.toml", include_str!("../scenarios/lasp.toml")),
+    ("limits.toml", include_str!("../scenarios/limits.toml")),
+    ("maps.toml", include_str!("../scenarios/maps.toml")),
+    ("members.toml", include_str!("../scenarios/members.toml")),
+    ("reads.toml", include_str!("../scenarios/reads.toml")),
+    ("registers.toml", include_str!("../scenarios/registers.toml")),
+    ("repair.toml", include_str!("../scenarios/repair.toml")),
+    ("repeats.toml", include_str!("../scenarios/repeats.toml")),
+    ("requests.toml", include_str!("../scenarios/requests.toml")),
+    ("sets.toml", include_str!("../scenarios/sets.toml")),
+    ("triggers.toml", include_str!("../scenarios/triggers.toml")),
+    ("views.toml", include_str!("../scenarios/views.toml")),
 ];
 
 /// Every scenario.
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn all_of_the_folder_come_with_it() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
         let names =
             |all: Vec<Scenario>| all.into_iter().map(|scenario| (scenario.file, scenario.name)).collect::<Vec<_>>();
         let there = names(read_folder(&folder).expect("proper scenarios"));

@@ -1,6 +1,6 @@
 //! Stored state in an object store that all replicas share, without locks.
 //!
-//! The rules are those of `dayfly-shelf`: no object is overwritten, and one is deleted only when a later one contains it. A save is one
+//! The rules are those of `dayfly_host::storage`: no object is overwritten, and one is deleted only when a later one contains it. A save is one
 //! object, so it is stored whole or not at all. Together the objects contain each state that a replica has saved.
 //!
 //! Replicas append their changes, as deltas where those are much smaller than the changed parts.
@@ -16,7 +16,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use dayfly_shelf::Part;
+use dayfly_host::storage::Part;
 use futures_util::future::try_join_all;
 
 use self::catalog::{Catalog, Listing, Merge};

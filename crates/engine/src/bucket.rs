@@ -1,7 +1,6 @@
 //! The way to an object store: S3 and what speaks like it, Google's and Azure's. What is stored there is decided by
-//! `dayfly_engine::archive`.
+//! `crate::archive`.
 
-mod credentials;
 mod provider;
 mod transient;
 mod transport;
@@ -12,15 +11,14 @@ use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use crate::broker::BoxFuture;
+use crate::{LEAVE_PATIENCE, Objects, SystemWorld, VaultError, World};
 use bytes::Bytes;
-use dayfly_engine::broker::BoxFuture;
-use dayfly_engine::{LEAVE_PATIENCE, Objects, SystemWorld, VaultError, World};
 use object_store::path::Path;
 use object_store::{Error, GetOptions, ListResult, ObjectStore, ObjectStoreExt};
 use tokio::time::{Instant, sleep};
 use tracing::warn;
 
-pub use self::credentials::Credentials;
 use self::transient::Transient;
 use self::transport::{ExpectedBytes, ListingTimeout};
 

@@ -19,7 +19,7 @@ use crate::broker::{
 use crate::contract::Frame;
 use crate::world::VirtualClock;
 
-pub use dayfly_broker::Bounds as BusConfig;
+pub use dayfly_host::memory_broker::Bounds as BusConfig;
 use state::{Clock, LinkId, Queues, State};
 
 /// What goes wrong on a bus, by chance. Probabilities, each from 0 to 1; all are 0 by default.

@@ -1,4 +1,5 @@
-//! The HTTP requests of triggers (`wit/calls.wit`). The engine has no HTTP client: whoever runs a replica brings one.
+//! The HTTP requests of triggers (`wit/calls.wit`). The host chooses the HTTP client, and the
+//! module `webhook` has one.
 
 use wasmtime::component::{ComponentType, Lift, Lower};
 

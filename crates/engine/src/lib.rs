@@ -8,6 +8,8 @@ pub mod amqp;
 pub mod archive;
 pub mod artefact;
 pub mod broker;
+#[cfg(feature = "http-client")]
+pub mod bucket;
 pub mod bus;
 #[cfg(feature = "compiler")]
 mod cache;
@@ -28,6 +30,8 @@ pub mod runtime_error;
 mod stopwatch;
 #[cfg(feature = "compiler")]
 pub mod target;
+#[cfg(feature = "http-client")]
+pub mod webhook;
 pub mod world;
 
 pub use access::{Gate, Keys, Pass};

@@ -1,11 +1,10 @@
-//! Makes the calls of triggers for the engine (`wit/calls.wit`), and signs requests to AWS Lambda.
+//! Makes the calls of triggers (`wit/calls.wit`).
 
 use std::net::IpAddr;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use dayfly_bucket::Credentials;
-use dayfly_engine::{Call, CallReply, Calls};
-use dayfly_signature::{KeyPair, Request, sign};
+use crate::{Call, CallReply, Calls};
+use dayfly_host::aws::{Credentials, sign_for_lambda};
 use ureq::Agent;
 use ureq::http::Uri;
 use ureq::http::request::Builder;
@@ -65,18 +64,4 @@ fn agent(uri: &Uri) -> Agent {
     let is_local = host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
     // Others go by the proxy of the environment, as requests to an object store do.
     if is_local { config.proxy(None) } else { config }.build().into()
-}
-
-/// Signs a request to the Invoke API or to a function URL. One that is malformed stays so, and fails when it is built.
-pub fn sign_for_lambda(request: Builder, body: &[u8], region: &str, credentials: &Credentials) -> Builder {
-    let (Some(method), Some(uri)) = (request.method_ref(), request.uri_ref()) else { return request };
-    let name = uri.host().unwrap_or_default();
-    let host = uri.port().map_or_else(|| name.to_owned(), |port| format!("{name}:{port}"));
-    let now_s = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-    let (method, path, query) = (method.as_str(), uri.path(), uri.query().unwrap_or_default());
-    let Credentials { access_key_id, secret_access_key, session_token } = credentials;
-    let keys = KeyPair { access_key_id, secret_access_key, session_token: session_token.as_deref() };
-    let headers = sign(Request { method, host: &host, path, query, body, region, service: "lambda", now_s }, keys);
-    // The HTTP client would leave out a default port, and so send another host than was signed.
-    headers.into_iter().fold(request.header("host", host), |request, (name, value)| request.header(name, value))
 }

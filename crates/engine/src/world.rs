@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+pub use dayfly_host::Rng as Chance;
+pub(crate) use dayfly_host::clock::system_now;
+pub use dayfly_host::clock::system_now_ms;
 
 /// What an instance sees of the world. One instance has one world of its own: two that share the state of a random
 /// generator would make the same names and writers.
@@ -26,16 +29,6 @@ impl World for SystemWorld {
         // There is no going on without randomness: names and writers would collide.
         getrandom::u64().expect("the system gives random bytes")
     }
-}
-
-/// The system's wall-clock time in milliseconds since 1970-01-01 UTC; 0 before that.
-pub fn system_now_ms() -> u64 {
-    u64::try_from(system_now().as_millis()).unwrap_or(u64::MAX)
-}
-
-/// The same to the nanosecond.
-pub(crate) fn system_now() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// A clock that stands still until it is moved. Copies share the time.
@@ -88,56 +81,9 @@ impl World for VirtualWorld {
     }
 }
 
-/// A small random generator (splitmix64) for simulations: the same seed gives the same numbers. Not for secrets.
-#[derive(Clone, Debug)]
-pub struct Chance(u64);
-
-impl Chance {
-    /// A generator with this seed.
-    pub fn new(seed: u64) -> Self {
-        Self(seed)
-    }
-
-    /// The next 64 bits.
-    pub fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut bits = self.0;
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        bits ^ (bits >> 31)
-    }
-
-    /// A number from 0 to below 1.
-    pub fn next_f64(&mut self) -> f64 {
-        // 53 bits: as many as an f64 holds exactly.
-        (self.next_u64() >> 11) as f64 / (1u64 << 53) as f64
-    }
-
-    /// A number below the bound, which must not be 0. The bias is below bound / 2^64.
-    pub fn below(&mut self, bound: u64) -> u64 {
-        ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
-    }
-
-    /// Whether something of this probability happens now.
-    pub fn happens(&mut self, probability: f64) -> bool {
-        probability > 0.0 && self.next_f64() < probability
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn chance_repeats_with_its_seed_and_spreads() {
-        let draw = |seed| -> Vec<u64> {
-            let mut chance = Chance::new(seed);
-            (0..100).map(|_| chance.below(10)).collect()
-        };
-        assert_eq!(draw(1), draw(1));
-        assert_ne!(draw(1), draw(2));
-        assert!((0..10).all(|number| draw(3).contains(&number)));
-    }
 
     #[test]
     fn virtual_clocks_are_shared_and_may_go_back() {

@@ -405,7 +405,7 @@ async fn parts_of_folded_writers_leave_the_object_store_and_the_folder() {
     let in_store = || {
         let header = "dayfly-object-1\n".len() + 32;
         let bundles = store.state().content.clone().into_values();
-        let parts = bundles.filter_map(|body| dayfly_shelf::bundle::decode(body.get(header..)?)).flatten();
+        let parts = bundles.filter_map(|body| dayfly_host::storage::bundle::decode(body.get(header..)?)).flatten();
         parts.map(|part| part.key).collect()
     };
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("folded");

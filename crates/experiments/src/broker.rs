@@ -8,9 +8,9 @@ mod tally;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use dayfly_broker::{Bounds, Delivery, Route, Source};
 use dayfly_engine::Chance;
 use dayfly_engine::contract::{Receipt, Verdict};
+use dayfly_host::memory_broker::{Bounds, Delivery, Route, Source};
 
 pub use self::tally::{Flow, Tally};
 use super::message::{Body, Frame, Input, Message, NodeId, Reach, Way};
@@ -36,7 +36,7 @@ struct Peer {
 }
 
 pub struct Broker {
-    queues: dayfly_broker::Broker<NodeId, Message>,
+    queues: dayfly_host::memory_broker::Broker<NodeId, Message>,
     /// Its accidents, and what it takes its time for.
     part: BrokerPart,
     retention: Moment,
@@ -67,7 +67,7 @@ impl Broker {
             anyone_prefetch: part.anyone_prefetch as usize,
         };
         Self {
-            queues: dayfly_broker::Broker::new(bounds),
+            queues: dayfly_host::memory_broker::Broker::new(bounds),
             part,
             retention: Moment::from_s(scenario.replica.retention_s),
             broker_mbit: scenario.network.broker_mbit,
@@ -160,7 +160,7 @@ impl Broker {
         if !fails || self.chance.happens(0.5) {
             let route = Route::from(&route).map(|name| self.by_name.get(name).copied().unwrap_or(NOBODY));
             let expires = ttl_ms.map(|ms| (now + Moment(u64::from(ms) * 1_000)).into());
-            let message = dayfly_broker::Message::new(Message { body, from, way }, expires);
+            let message = dayfly_host::memory_broker::Message::new(Message { body, from, way }, expires);
             // The queue `combiner` keeps what it has confirmed; only that the publisher sent it twice can happen.
             let loss = if way == Way::Combiner { 0.0 } else { self.part.loss };
             let arrived = self.queues.publish(&route, &message, now.into(), |_| {

@@ -39,11 +39,11 @@ use std::thread::available_parallelism;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
+use dayfly_cli::Progress;
 
 use self::compare::table;
 use self::month::MonthScenario;
 use self::page::{Sheet, page};
-pub use self::progress::Progress;
 use self::report::{Report, report};
 use self::scenario::Scenario;
 use self::shipped::SHIPPED;

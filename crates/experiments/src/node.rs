@@ -46,7 +46,7 @@ pub struct Neighbours {
     pub interval_ms: u32,
 }
 
-/// The same waits as those of `hosts/engine`: a client's for the broker's confirmation, and a freeze's for what was sent.
+/// The same waits as those of `crates/engine`: a client's for the broker's confirmation, and a freeze's for what was sent.
 const CONFIRM_MAX: Duration = Duration::from_secs(10);
 const SETTLE_MAX: Duration = Duration::from_secs(2);
 

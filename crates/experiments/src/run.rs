@@ -18,11 +18,12 @@ use dayfly_engine::{Limits, Runtime};
 use rayon::ThreadPoolBuilder;
 use rayon::iter::{IndexedParallelIterator, IntoParallelRefMutIterator, ParallelIterator};
 
+use super::Progress;
 use super::center::{Center, Round};
 use super::message::NodeId;
 use super::moment::Moment;
 use super::node::{Counter, Node};
-use super::progress::{Progress, simulated};
+use super::progress::simulated;
 use super::scenario::Scenario;
 use super::trace::Trace;
 

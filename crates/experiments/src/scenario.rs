@@ -87,7 +87,7 @@ pub struct Scenario {
     #[serde(default)]
     pub measure: Measure,
     /// Figures that others published and that come with the program, to stand beside: `TABLE: WORKLOAD`,
-    /// `TABLE: WORKLOAD OVERLAY` or `TABLE: WORKLOAD OVERLAY ALGORITHM`, of `experiments/published`.
+    /// `TABLE: WORKLOAD OVERLAY` or `TABLE: WORKLOAD OVERLAY ALGORITHM`, of `crates/experiments/published`.
     #[serde(default)]
     pub published_from: Vec<String>,
     /// Further ones, of whichever source.

@@ -15,7 +15,7 @@
 //!
 //! ```
 //! use std::time::Duration;
-//! use dayfly_broker::{Bounds, Broker, Message, Route};
+//! use dayfly_host::memory_broker::{Bounds, Broker, Message, Route};
 //!
 //! let now = Duration::ZERO;
 //! let mut broker = Broker::new(Bounds::default());

@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use dayfly_shelf::{BUNDLE_BYTES_MAX, Loaded, Part, Saved, Shelf, Values, WRITES_MAX};
+use dayfly_host::storage::{BUNDLE_BYTES_MAX, Loaded, Part, Saved, Shelf, Values, WRITES_MAX};
 use proptest::prelude::*;
 
 type Dots = BTreeMap<(u8, u32), bool>;

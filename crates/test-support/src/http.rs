@@ -1,5 +1,7 @@
 //! Just enough HTTP to see what a server does, byte by byte.
 
+#![allow(missing_docs, reason = "the names are those of HTTP")]
+
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
@@ -41,7 +43,7 @@ pub struct Connection {
 impl Connection {
     pub fn open(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).expect("it listens");
-        stream.set_read_timeout(Some(super::PATIENCE)).expect("it can be set");
+        stream.set_read_timeout(Some(crate::poll::TIMEOUT)).expect("it can be set");
         Self { stream }
     }
 
@@ -63,7 +65,7 @@ impl Connection {
 
     /// Reads one answer; it has to have a length.
     pub fn answer(&mut self) -> Answer {
-        self.stream.set_read_timeout(Some(super::PATIENCE)).expect("it can be set");
+        self.stream.set_read_timeout(Some(crate::poll::TIMEOUT)).expect("it can be set");
         let mut reader = BufReader::new(&mut self.stream);
         let mut line = String::new();
         loop {

@@ -1,4 +1,4 @@
-//! How long tests wait for what is to come about.
+//! Polling for a condition.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 
 /// How long anything that is awaited may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(50);
 
 /// Waits until this holds.
@@ -14,9 +14,9 @@ const POLL: Duration = Duration::from_millis(50);
 /// # Errors
 /// It does not hold within a minute, or looking at it fails.
 pub fn await_that(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while !holds()? {
-        ensure!(Instant::now() < until, "not within {PATIENCE:?}: {what}");
+        ensure!(Instant::now() < until, "not within {TIMEOUT:?}: {what}");
         thread::sleep(POLL);
     }
     Ok(())

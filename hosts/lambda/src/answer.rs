@@ -47,12 +47,12 @@ pub fn json(status: u16, body: &Value) -> Value {
 
 /// A stream without an event, after which a browser connects again. After an error it would not.
 pub fn empty_stream() -> Value {
-    let headers = json!({ "content-type": dayfly_events::TYPE, "cache-control": "no-store" });
-    let body = String::from_utf8_lossy(dayfly_events::RETRY);
+    let headers = json!({ "content-type": dayfly_host::http::wait::TYPE, "cache-control": "no-store" });
+    let body = String::from_utf8_lossy(dayfly_host::http::wait::RETRY);
     json!({ "statusCode": 200, "headers": headers, "body": body, "isBase64Encoded": false })
 }
 
-/// An error of the host, in the form of the API's errors (wit/http-api.md), with a header if there is one.
+/// An error of the host, in the form of the API's errors (docs/http-api.md), with a header if there is one.
 pub fn error(status: u16, code: &str, message: &str, header: Option<(&str, &str)>) -> Value {
     let mut answer = json(status, &json!({ "error": { "code": code, "message": message } }));
     if let Some((name, value)) = header {

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dayfly_bucket::Bucket;
 use dayfly_engine::amqp::QueueType;
+use dayfly_engine::bucket::Bucket;
 use dayfly_engine::contract::Config;
 use dayfly_engine::{AmqpConfig, Confirm, KeyLimits, Keys, Secret, usual_config};
 

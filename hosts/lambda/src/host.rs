@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dayfly_engine::contract::{Request, Response};
 use dayfly_engine::{Gate, Grant, LEAVE_PATIENCE};
-use dayfly_events::{COMMENT, RETRY, Waits, is_not_yet, news};
+use dayfly_host::http::wait::{COMMENT, RETRY, Waits, is_not_yet, news};
 use lambda_runtime::{Diagnostic, LambdaEvent};
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -175,7 +175,7 @@ impl Host {
         };
         answer.status = 200;
         answer.headers.retain(|(name, _)| name != "content-type");
-        answer.headers.push(("content-type".to_owned(), dayfly_events::TYPE.to_owned()));
+        answer.headers.push(("content-type".to_owned(), dayfly_host::http::wait::TYPE.to_owned()));
         answer.headers.push(("cache-control".to_owned(), "no-store".to_owned()));
         Ok(answer)
     }

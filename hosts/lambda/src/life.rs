@@ -183,7 +183,7 @@ impl Life {
             objects: self.environment.bucket.clone().map(|bucket| bucket as Arc<dyn Objects>),
             save_every_ms: self.environment.save_every.as_millis() as u64,
             hold_folding: self.environment.hold_folding,
-            calls: self.environment.trigger_hosts.clone().map(dayfly_caller::calls),
+            calls: self.environment.trigger_hosts.clone().map(dayfly_engine::webhook::calls),
             prompt: self.environment.prompt,
             lease: Lease::Granted { first: grant, margin_ms: FREEZE_MARGIN_MS },
             ..ReplicaOptions::standing(self.environment.config.clone())

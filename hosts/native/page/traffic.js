@@ -1,6 +1,6 @@
 import { element, setChildren } from "./dom.js";
 
-// Lambda's prices on x86-64, as in hosts/cost/src/price.rs. A test compares them.
+// Lambda's prices on x86-64, as in crates/cli/src/pricing/price.rs. A test compares them.
 const USD_GB_S = 0.000_016_666_7;
 const USD_MILLION_REQUESTS = 0.2;
 const FUNCTION_GB = 0.25;

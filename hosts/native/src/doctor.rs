@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::Args;
-use dayfly_commands::{Table, text};
+use dayfly_cli::{Table, text};
 use dayfly_engine::amqp::{self, DeliveryLimit, Flaw, Found, Inspection, Permission};
 use dayfly_engine::{AmqpConfig, BrokerError};
 use serde_json::json;

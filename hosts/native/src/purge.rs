@@ -8,7 +8,7 @@ use anyhow::ensure;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use clap::Args;
-use dayfly_commands::{Failure, parse_url, percent_decoded, text};
+use dayfly_cli::{Failure, parse_url, percent_decoded, text};
 use dayfly_engine::AmqpConfig;
 use dayfly_engine::amqp::{self, Found};
 use serde_json::{Value, json};
@@ -73,7 +73,7 @@ pub fn run(args: &PurgeArgs) -> anyhow::Result<ExitCode> {
     let reason = "this is no terminal, so nobody can be asked: give --yes to remove without asking";
     ensure!(args.yes || io::stdin().is_terminal(), Failure::Usage(reason.to_owned()));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let inspection = runtime.block_on(amqp::inspect(&config)).map_err(|error| Failure::of_broker(&error))?;
+    let inspection = runtime.block_on(amqp::inspect(&config)).map_err(|error| replica::broker_failure(&error))?;
     let mut inboxes = args.inbox.clone();
     if let Some(url) = &args.management {
         for (name, consumers) in Management::new(url, &config)?.inboxes(&config.cluster)? {
@@ -92,7 +92,7 @@ pub fn run(args: &PurgeArgs) -> anyhow::Result<ExitCode> {
         eprintln!("dayfly: nothing was removed");
         return Ok(ExitCode::FAILURE);
     }
-    let purged = runtime.block_on(amqp::purge(&config, &inboxes)).map_err(|error| Failure::of_broker(&error))?;
+    let purged = runtime.block_on(amqp::purge(&config, &inboxes)).map_err(|error| replica::broker_failure(&error))?;
     report(&purged.removed, args.json)?;
     if args.management.is_none() && !args.json {
         eprintln!(

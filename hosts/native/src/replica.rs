@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use dayfly_bucket::Bucket;
-use dayfly_commands::Failure;
+use dayfly_cli::Failure;
 use dayfly_engine::amqp::QueueType;
+use dayfly_engine::bucket::Bucket;
 use dayfly_engine::contract::Config;
 use dayfly_engine::{
     AmqpBroker, AmqpConfig, Broker, BrokerError, Bus, BusConfig, Confirm, KeyLimits, Keys, Limits, Objects,
     ReplicaOptions, Runtime, StartError, archive, usual_config,
 };
-use dayfly_pages::Strangers;
+use dayfly_host::http::origin::Strangers;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
@@ -103,7 +103,7 @@ pub fn options(values: &Values, config: Config) -> ReplicaOptions {
     let mut options = ReplicaOptions::standing(config);
     options.confirm = confirm(values);
     options.hold_folding = values.switch(&HOLD_FOLDING);
-    options.calls = values.list_given(&TRIGGER_HOSTS).map(|hosts| dayfly_caller::calls(hosts.join(",")));
+    options.calls = values.list_given(&TRIGGER_HOSTS).map(|hosts| dayfly_engine::webhook::calls(hosts.join(",")));
     options.prompt = is_prompt(values);
     options.save_every_ms = (values.seconds(&SAVE_SECONDS) * 1_000.0) as u64;
     options
@@ -252,9 +252,19 @@ pub fn amqp_needed(values: &Values) -> Result<AmqpConfig, Failure> {
     amqp(values).ok_or_else(|| Failure::Usage(missing.to_owned()))
 }
 
+/// Chooses the exit code for a broker error.
+pub fn broker_failure(error: &BrokerError) -> Failure {
+    let text = error.to_string();
+    match error {
+        BrokerError::Unreachable(_) => Failure::NoBroker(text),
+        BrokerError::Refused(_) => Failure::BrokerRefused(text),
+        BrokerError::TakenOver => Failure::TakenOver(text),
+    }
+}
+
 pub fn start_failure(error: StartError) -> anyhow::Error {
     match error {
-        StartError::Broker(error) => Failure::of_broker(&error).into(),
+        StartError::Broker(error) => broker_failure(&error).into(),
         StartError::Config(reason) => Failure::Usage(reason).into(),
         StartError::Instance(lost) => anyhow::anyhow!("the replica could not be started: {lost}"),
     }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
 use clap::{Args, Subcommand, ValueEnum};
-use dayfly_commands::text::printable;
-use dayfly_commands::{Failure, duration};
+use dayfly_cli::text::printable;
+use dayfly_cli::{Failure, duration};
+use dayfly_crypto::{Claims, Grant, Right, TokenKeys, new_ed25519_keys, new_secret, read_unverified};
 use dayfly_engine::{Secret, SystemWorld, World};
-use dayfly_keys::{Claims, Grant, Right, TokenKeys, new_ed25519_keys, new_secret, read_unverified};
 
 use crate::settings::table::TOKEN_KEYS;
 use crate::settings::{Given, Token, Values};

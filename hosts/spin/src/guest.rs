@@ -24,7 +24,7 @@ mod writes;
 
 use std::rc::Rc;
 
-use dayfly_events::Waits;
+use dayfly_host::http::wait::Waits;
 use spin_sdk::http::body::IncomingBodyExt;
 use spin_sdk::http::{Error, IntoResponse, Request};
 use spin_sdk::http_service;

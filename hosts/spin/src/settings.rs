@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use dayfly_amqp::{QueueType, Secret};
-use dayfly_pages::{Strangers, host_of, is_loopback};
+use dayfly_host::http::origin::{Strangers, host_of, is_loopback};
 
 /// When a write is acknowledged. With `Both` and `Store`, no other response reveals a write before
 /// the key-value store has it either.

@@ -7,8 +7,8 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use dayfly_amqp::session::{Address, Delivery, Frame, Opening, Session, SessionEvent, Verdict};
 use dayfly_amqp::{Birth, Bounds, Names, QueueType, Route, Source};
-use dayfly_spin::session::{Address, Delivery, Frame, Opening, Session, SessionEvent, Verdict};
 
 /// Long enough for anything that is awaited, on a machine that does other things too.
 const PATIENCE: Duration = Duration::from_secs(30);

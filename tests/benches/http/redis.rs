@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use dayfly_tests::port::free_port;
+use dayfly_test_support::port::free_port;
 use serde_json::json;
 
 /// How long each may take to listen.

@@ -19,7 +19,7 @@ const EVERY: Duration = Duration::from_millis(60_000 / REPLICAS as u64);
 /// How often all are woken at first until each has the whole database.
 const WAKES: usize = 10;
 
-/// USD for a GB-second on x86-64 and for a million requests; the same figures as in hosts/cost/src/price.rs,
+/// USD for a GB-second on x86-64 and for a million requests; the same figures as in crates/cli/src/pricing/price.rs,
 /// from AWS's price list for us-east-1.
 const GB_S_USD: f64 = 0.000_016_666_7;
 const MILLION_REQUESTS_USD: f64 = 0.20;

@@ -1,7 +1,7 @@
 //! The packaged application for Spin: how long a request takes that has to wait for a new instance, how long one takes that
 //! need not, and what a write costs.
 //!
-//! `cargo xtask bench spin [--quick] [--json]` runs it under `spin-platform`, with a RabbitMQ of its own. Times are not
+//! `cargo xtask bench spin [--quick] [--json]` runs it under `spin-emulator`, with a RabbitMQ of its own. Times are not
 //! asserted; that every request is answered as it should be is.
 
 mod cold;

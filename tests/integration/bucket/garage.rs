@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
 use anyhow::{Context, Result, ensure};
-use dayfly_tests::patience::await_that;
-use dayfly_tests::port::free_port;
+use dayfly_test_support::poll::await_that;
+use dayfly_test_support::port::free_port;
 use serde_json::Value;
 
 const VARIABLE: &str = "DAYFLY_TEST_GARAGE";

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::{Answer, Request};
+use dayfly_test_support::poll::await_that;
 use dayfly_tests::client::Client;
 use dayfly_tests::function::Function;
 use dayfly_tests::node::{Node, fresh_cluster};
-use dayfly_tests::patience::await_that;
 use dayfly_tests::process::{Process, program_file};
 use serde_json::{Value, json};
 

@@ -6,9 +6,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use dayfly_test_support::poll::await_that;
 use dayfly_tests::client::Client;
 use dayfly_tests::node::{Node, fresh_cluster};
-use dayfly_tests::patience::await_that;
 use dayfly_tests::process::Process;
 use serde_json::json;
 

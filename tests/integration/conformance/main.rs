@@ -28,7 +28,7 @@ fn main() -> Result<()> {
     // Driven replicas wait more than they work.
     arguments.test_threads.get_or_insert(8);
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let scenarios = read_folder(&folder.join("scenarios"))?;
+    let scenarios = read_folder(&folder.join("../crates/conformance/scenarios"))?;
     let program = Arc::new(ProgramRunner::new());
     let mut runners: Vec<Arc<dyn Runner>> = vec![
         Arc::new(SteppedRunner::core()),

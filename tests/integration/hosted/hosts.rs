@@ -5,10 +5,10 @@ use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use dayfly_signature::{KeyPair, Request, sign};
+use dayfly_host::aws::sigv4::{KeyPair, Request, sign};
+use dayfly_test_support::poll::await_that;
 use dayfly_tests::application::{self, Application, StateFolder};
 use dayfly_tests::node::{Node, broker_url, fresh_cluster};
-use dayfly_tests::patience::await_that;
 use dayfly_tests::platform::{Front, Platform, Settings};
 use dayfly_tests::process::{Process, program_file};
 use dayfly_tests::program::Program;

@@ -5,7 +5,7 @@ use std::thread;
 
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::Answer;
-use dayfly_tests::patience::await_that;
+use dayfly_test_support::poll::await_that;
 use serde_json::{Value, json};
 
 use crate::{ask, json_of};

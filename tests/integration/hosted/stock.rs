@@ -5,8 +5,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
+use dayfly_test_support::poll::await_that;
 use dayfly_tests::node::{Node, fresh_cluster, settle};
-use dayfly_tests::patience::await_that;
 use serde_json::{Value, json};
 
 use crate::{ask, expect, json_of};

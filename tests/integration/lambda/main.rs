@@ -10,11 +10,11 @@ use base64::engine::general_purpose::STANDARD;
 use dayfly_conformance::http::Request;
 use dayfly_engine::world::system_now_ms;
 use dayfly_engine::{AmqpBroker, AmqpConfig, Attachment, Broker, LinkEvent};
+use dayfly_test_support::poll::await_that;
+use dayfly_test_support::throttle::hand_on_from;
 use dayfly_tests::control::control;
 use dayfly_tests::function::{Function, Outcome, read_answer, tokio};
 use dayfly_tests::node::{Node, broker_url, fresh_cluster};
-use dayfly_tests::patience::await_that;
-use dayfly_tests::throttle::hand_on_from;
 use serde_json::{Value, json};
 
 /// How long anything that is awaited may take on a busy machine.

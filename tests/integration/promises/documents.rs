@@ -14,7 +14,7 @@ pub const SURVIVES_HEAD: [&str; 3] = ["what happens", "a confirmed write", "prov
 /// The section that it stands in.
 pub const SURVIVES_TITLE: &str = "What a write survives";
 
-/// The sections of wit/http-api.md; another one would have to be read as well.
+/// The sections of docs/http-api.md; another one would have to be read as well.
 const HTTP_TITLES: [&str; 6] = ["Keys and types", "Requests", "Headers", "Large values", "Waiting", "Errors"];
 
 /// Words that say what a bound counts.
@@ -57,7 +57,7 @@ pub fn guarantees(document: &str) -> Result<Vec<Chapter>> {
     checked(chapters)
 }
 
-/// What wit/http-api.md promises.
+/// What docs/http-api.md promises.
 pub fn http_api(document: &str) -> Result<Vec<Chapter>> {
     ensure!(titles(document) == HTTP_TITLES, "the sections are {:?} in place of {HTTP_TITLES:?}", titles(document));
     let part = |title| blocks(section(document, title)?).with_context(|| format!("in {title:?}"));
@@ -91,17 +91,17 @@ pub fn http_api(document: &str) -> Result<Vec<Chapter>> {
     let headers = header_rows.iter().map(|row| Ok(format!("header: {}", header_name(&first_code(&row[0])?))));
     let errors = codes.iter().map(|(status, code)| format!("error: {status} {code}")).collect();
     let chapters = vec![
-        Chapter { title: "wit/http-api.md, operations of each type", promises: operations(&types)? },
-        Chapter { title: "wit/http-api.md, requests", promises: request_promises(&request_rows)? },
-        Chapter { title: "wit/http-api.md, headers", promises: headers.collect::<Result<_>>()? },
-        Chapter { title: "wit/http-api.md, errors", promises: errors },
-        Chapter { title: "wit/http-api.md, bounds", promises: bounds },
-        Chapter { title: "wit/http-api.md, sentence by sentence", promises: says },
+        Chapter { title: "docs/http-api.md, operations of each type", promises: operations(&types)? },
+        Chapter { title: "docs/http-api.md, requests", promises: request_promises(&request_rows)? },
+        Chapter { title: "docs/http-api.md, headers", promises: headers.collect::<Result<_>>()? },
+        Chapter { title: "docs/http-api.md, errors", promises: errors },
+        Chapter { title: "docs/http-api.md, bounds", promises: bounds },
+        Chapter { title: "docs/http-api.md, sentence by sentence", promises: says },
     ];
     checked(chapters)
 }
 
-/// Each status with each of its codes, in the order of wit/http-api.md.
+/// Each status with each of its codes, in the order of docs/http-api.md.
 pub fn codes(document: &str) -> Result<Vec<(String, String)>> {
     error_codes(&blocks(section(document, Some("Errors"))?)?)
 }

@@ -19,7 +19,7 @@ use dayfly_conformance::expectation::CODES;
 use crate::documents::Chapter;
 
 const GUARANTEES: &str = "docs/guarantees.md";
-const HTTP_API: &str = "wit/http-api.md";
+const HTTP_API: &str = "docs/http-api.md";
 const TESTS_README: &str = "tests/README.md";
 
 fn root() -> PathBuf {

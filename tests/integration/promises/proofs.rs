@@ -39,10 +39,10 @@ struct Proven {
 /// All proofs of the workspace at this root: scenarios first, each kind in the order in which it is found.
 pub fn read(root: &Path) -> Result<Proofs> {
     let mut proofs = Proofs::new();
-    for scenario in read_folder(&root.join("tests/scenarios"))? {
+    for scenario in read_folder(&root.join("crates/conformance/scenarios"))? {
         ensure!(!scenario.proves.is_empty(), "the scenario {} proves nothing that a document promises", scenario.name);
         for id in scenario.proves {
-            let path = format!("tests/scenarios/{}", scenario.file);
+            let path = format!("crates/conformance/scenarios/{}", scenario.file);
             add(&mut proofs, id, Proof { name: scenario.name.clone(), path, is_scenario: true })?;
         }
     }

@@ -74,7 +74,7 @@ mod tests {
 
     fn proofs() -> Proofs {
         let proof = |name: &str, path: &str, is_scenario| Proof { name: name.into(), path: path.into(), is_scenario };
-        let both = vec![proof("a_kill", "tests/scenarios/x.toml", true), proof("f", "tests/y.rs", false)];
+        let both = vec![proof("a_kill", "crates/conformance/scenarios/x.toml", true), proof("f", "tests/y.rs", false)];
         Proofs::from([("survives: a kill".to_owned(), both)])
     }
 
@@ -107,7 +107,7 @@ mod tests {
         let document = "# D\n\n## What a write survives\n\n| what happens | a confirmed write | proven by |\n\
             |---|---|---|\n| a `kill` | survives | old |\n\n## Next\n\n| a | b |\n|---|---|\n| c | d |\n";
         let written = with_guarantees(document, &proofs()).expect("proper");
-        let row = "| a `kill` | survives | [a_kill](../tests/scenarios/x.toml), [f](../tests/y.rs) |\n";
+        let row = "| a `kill` | survives | [a_kill](../crates/conformance/scenarios/x.toml), [f](../tests/y.rs) |\n";
         assert_eq!(written, document.replace("| a `kill` | survives | old |\n", row));
         assert!(with_guarantees("# D\n\n## What a write survives\n\nnothing\n", &proofs()).is_err());
     }

@@ -7,11 +7,11 @@ use std::{env, thread};
 
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::Answer;
+use dayfly_test_support::poll::await_that;
+use dayfly_test_support::throttle::throttle;
 use dayfly_tests::control::{control, queues};
 use dayfly_tests::node::{Node, broker_url, fresh_cluster, settle};
-use dayfly_tests::patience::await_that;
 use dayfly_tests::process::program_file;
-use dayfly_tests::throttle::throttle;
 use lapin::options::QueueDeclareOptions;
 use lapin::types::{AMQPValue, FieldTable};
 use lapin::uri::AMQPUri;

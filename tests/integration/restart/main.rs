@@ -8,9 +8,9 @@ use std::{env, fs, thread};
 
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::Answer;
+use dayfly_test_support::poll::await_that;
 use dayfly_tests::control::control;
 use dayfly_tests::node::{Node, fresh_cluster, settle};
-use dayfly_tests::patience::await_that;
 use serde_json::Value;
 
 /// How long things may take to settle on a busy machine.

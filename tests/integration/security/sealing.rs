@@ -5,10 +5,10 @@ use std::{env, fs};
 
 use anyhow::{Result, ensure};
 use dayfly_engine::{AmqpBroker, AmqpConfig, Broker};
+use dayfly_test_support::poll::await_that;
 use dayfly_tests::application::{Application, Platform, StateFolder, broker_address};
 use dayfly_tests::function::{Function, tokio};
 use dayfly_tests::node::{Node, broker_url, fresh_cluster};
-use dayfly_tests::patience::await_that;
 use serde_json::json;
 
 use crate::{ask, expect, refusal};

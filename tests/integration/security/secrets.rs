@@ -29,7 +29,7 @@ fn listening_beyond_loopback_without_a_key_is_warned_of() -> Result<()> {
 #[test]
 fn no_command_prints_a_secret_whether_it_is_well_formed_or_not() -> Result<()> {
     let (mut chance, folder) = (Chance::new(24), StateFolder::new()?);
-    let (file, nobody) = (folder.state().join("dayfly.toml"), dayfly_tests::port::free_port()?);
+    let (file, nobody) = (folder.state().join("dayfly.toml"), dayfly_test_support::port::free_port()?);
     for _ in 0..40 {
         let telling = format!("{:016x}", chance.next_u64());
         let rest: String = (0..chance.below(40)).map(|_| char::from(b'!' + chance.below(94) as u8)).collect();

@@ -1,9 +1,9 @@
 //! Access tokens: the same rules on every host.
 
 use anyhow::{Context, Result, ensure};
+use dayfly_test_support::poll::await_that;
 use dayfly_tests::application::{self, Application, StateFolder};
 use dayfly_tests::node::{Node, fresh_cluster};
-use dayfly_tests::patience::await_that;
 use dayfly_tests::platform::{Front, Platform, Settings};
 use dayfly_tests::process::Process;
 

@@ -118,7 +118,7 @@ fn write(store: &mut Store, writer: u64, key: &str, data_type: DataType, operati
 }
 
 fn compare(counts: &BTreeMap<String, u64>) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden/sizes.toml");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/golden/sizes.toml");
     let text = counts.iter().map(|(name, bytes)| format!("{name} = {bytes}\n"));
     let text: String =
         ["# Made by the test `sizes`, which says how to write it anew.\n".to_owned()].into_iter().chain(text).collect();
@@ -127,5 +127,8 @@ fn compare(counts: &BTreeMap<String, u64>) {
     }
     let expected = std::fs::read_to_string(&path).expect("the golden file can be read");
     let expected: BTreeMap<String, u64> = toml::from_str(&expected).expect("the golden file is TOML of numbers");
-    assert_eq!(*counts, expected, "the counts differ from tests/golden/sizes.toml; if that is meant, bless them");
+    assert_eq!(
+        *counts, expected,
+        "the counts differ from tests/fixtures/golden/sizes.toml; if that is meant, bless them"
+    );
 }

@@ -9,9 +9,9 @@ use std::net::TcpStream;
 
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::Answer;
+use dayfly_test_support::poll::await_that;
 use dayfly_tests::application::{Application, Platform, StateFolder};
 use dayfly_tests::node::{Node, fresh_cluster};
-use dayfly_tests::patience::await_that;
 use serde_json::{Value, json};
 
 use super::{PATIENCE, by_line, line_to_broker};

@@ -1,7 +1,7 @@
 //! The packaged application for Spin, over a real RabbitMQ: its instances come and go, several at a time, and what was
 //! written stays.
 
-mod spin_durability;
+mod durability;
 
 use std::collections::BTreeSet;
 use std::env;
@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::Answer;
+use dayfly_test_support::poll::await_that;
+use dayfly_test_support::throttle::Line;
 use dayfly_tests::application::{Application, Platform, StateFolder, broker_address};
 use dayfly_tests::control::queues;
 use dayfly_tests::node::{Node, broker_url, fresh_cluster};
-use dayfly_tests::patience::await_that;
-use dayfly_tests::throttle::Line;
 use serde_json::{Value, json};
 
 /// How long clusters may take to settle on a busy machine.

@@ -10,10 +10,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use dayfly_spin_platform::{Addresses, Keeping, Settings, start};
+use dayfly_spin_emulator::{Addresses, Keeping, Settings, start};
+use dayfly_test_support::poll::await_that;
 use dayfly_tests::client::Client;
 use dayfly_tests::function::tokio;
-use dayfly_tests::patience::await_that;
 use serde_json::Value;
 use wit_component::{ComponentEncoder, StringEncoding, embed_component_metadata};
 use wit_parser::Resolve;
@@ -165,7 +165,7 @@ impl Application {
     fn start(keeping: Keeping) -> Result<Self> {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let folder = std::env::temp_dir().join(format!("dayfly-spin-platform-{}-{number}", std::process::id()));
+        let folder = std::env::temp_dir().join(format!("dayfly-spin-emulator-{}-{number}", std::process::id()));
         fs::create_dir_all(&folder)?;
         fs::write(folder.join("guest.wasm"), guest())?;
         let manifest = "spin_manifest_version = 2\n[application]\nname = \"t\"\n\

@@ -5,10 +5,10 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use dayfly_test_support::poll::await_that;
 use dayfly_tests::application::{Application, Platform, StateFolder};
 use dayfly_tests::control::control;
 use dayfly_tests::node::{Node, fresh_cluster};
-use dayfly_tests::patience::await_that;
 use serde_json::json;
 
 #[test]

@@ -1,5 +1,5 @@
-//! The fixtures in `tests/stored`, and the comparison of their expected contents with a running
-//! replica. `tests/stored/README.md` describes the files.
+//! The fixtures in `tests/fixtures/stored`, and the comparison of their expected contents with a running
+//! replica. `tests/fixtures/stored/README.md` describes the files.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -261,7 +261,7 @@ impl Fixture {
 
 /// Where the folders are.
 fn place() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("stored")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/stored")
 }
 
 fn read_lines<T: DeserializeOwned>(path: &Path) -> Result<Vec<T>> {

@@ -1,5 +1,5 @@
 //! Checks that the current binaries open data stored by earlier releases. Each directory in
-//! `tests/stored` holds what one release wrote to a data directory, the broker log, Spin's
+//! `tests/fixtures/stored` holds what one release wrote to a data directory, the broker log, Spin's
 //! key-value store and a bucket. There is one test per release and store.
 //!
 //! With `DAYFLY_STORE`, which `cargo xtask store` sets, this program writes a fixture instead.

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use dayfly_engine::world::system_now_ms;
-use dayfly_spin_platform::Shelf;
+use dayfly_spin_emulator::Shelf;
+use dayfly_test_support::poll::await_that;
 use dayfly_tests::application::{Application, Platform, StateFolder};
 use dayfly_tests::client::Client;
 use dayfly_tests::control::control;
 use dayfly_tests::node::Node;
-use dayfly_tests::patience::await_that;
 use dayfly_tests::process::Process;
 use dayfly_tests::program::Program;
 use serde_json::Value;

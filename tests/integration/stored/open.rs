@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use dayfly_spin_platform::Shelf;
+use dayfly_spin_emulator::Shelf;
+use dayfly_test_support::poll::await_that;
 use dayfly_tests::application::{Application, Platform, StateFolder};
 use dayfly_tests::client::Client;
 use dayfly_tests::node::{Node, fresh_cluster};
-use dayfly_tests::patience::await_that;
 use dayfly_tests::process::Process;
 use dayfly_tests::program::Program;
 use dayfly_tests::status::Status;

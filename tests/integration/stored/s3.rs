@@ -1,6 +1,6 @@
 //! A minimal in-memory S3 endpoint whose objects a test can preload and read back.
 //!
-//! It ignores signatures, so it works with a shifted clock. `tests/tests/bucket` tests the S3
+//! It ignores signatures, so it works with a shifted clock. `tests/integration/bucket` tests the S3
 //! client against a real server.
 
 use std::collections::BTreeMap;

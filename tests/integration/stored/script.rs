@@ -2,8 +2,8 @@
 
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::Answer;
+use dayfly_test_support::poll::await_that;
 use dayfly_tests::client::Client;
-use dayfly_tests::patience::await_that;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Result;
-use dayfly_broker::{Bounds, Broker, Source};
 use dayfly_core::effect::{Frame, Receipt, Route};
 use dayfly_core::snapshot::LogMark;
+use dayfly_host::memory_broker::{Bounds, Broker, Source};
 
 use super::client::Client;
 use super::node::{Node, NodeId, Phase};
@@ -18,13 +18,13 @@ use crate::chance::Chance;
 use crate::life::Maker;
 
 /// A message to the broker's queues, and in them.
-pub type Message = dayfly_broker::Message<Rc<[u8]>>;
+pub type Message = dayfly_host::memory_broker::Message<Rc<[u8]>>;
 
 /// What is to happen at some time.
 #[derive(Debug)]
 pub enum Event {
     /// A message gets to an inbox, or to the queue of competing consumers.
-    Arrive(dayfly_broker::Route<String>, Message),
+    Arrive(dayfly_host::memory_broker::Route<String>, Message),
     /// A node's host takes messages out of the inbox.
     Poll(NodeId),
     /// A node's host reads the next messages of the log.
@@ -269,7 +269,7 @@ impl<'m> Cluster<'m> {
     pub fn mail_of(&self, id: NodeId) -> Vec<Rc<[u8]>> {
         let name = &self.node(id).name;
         let coming = self.events.values().filter_map(|event| match event {
-            Event::Arrive(dayfly_broker::Route::One(to), message) if to == name => Some(message),
+            Event::Arrive(dayfly_host::memory_broker::Route::One(to), message) if to == name => Some(message),
             _ => None,
         });
         let waiting = self.broker.inbox(name).into_iter().flatten();

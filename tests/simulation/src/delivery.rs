@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use dayfly_broker::Source;
 use dayfly_core::effect::{Effects, Frame, Receipt, Route, Verdict};
 use dayfly_core::frame::Frame as Decoded;
+use dayfly_host::memory_broker::Source;
 
 use super::cluster::{Cluster, Event, Message, Passing, Published};
 use super::node::{NodeId, Phase};
@@ -279,11 +279,11 @@ impl Cluster<'_> {
             let expires = frame.ttl_ms.map(|ttl_ms| now + Duration::from_millis(ttl_ms.into()));
             let message = Message::new(self.marked(&frame.route, body), expires);
             let route = match &frame.route {
-                Route::Everyone => dayfly_broker::Route::Everyone,
-                Route::One(name) => dayfly_broker::Route::One(name.clone()),
-                Route::Anyone => dayfly_broker::Route::Anyone,
-                Route::Combiner => dayfly_broker::Route::Combiner,
-                Route::Log => dayfly_broker::Route::Log,
+                Route::Everyone => dayfly_host::memory_broker::Route::Everyone,
+                Route::One(name) => dayfly_host::memory_broker::Route::One(name.clone()),
+                Route::Anyone => dayfly_host::memory_broker::Route::Anyone,
+                Route::Combiner => dayfly_host::memory_broker::Route::Combiner,
+                Route::Log => dayfly_host::memory_broker::Route::Log,
             };
             // The queue `combiner` has at once what it takes, and keeps it. All else is under way for a time.
             let is_share = frame.route == Route::Combiner;
@@ -297,9 +297,9 @@ impl Cluster<'_> {
             self.expect_polls();
             if !fails {
                 verdict = match arrived {
-                    dayfly_broker::Verdict::Confirmed => Verdict::Confirmed,
-                    dayfly_broker::Verdict::Unroutable => Verdict::Unroutable,
-                    dayfly_broker::Verdict::Failed => Verdict::Failed,
+                    dayfly_host::memory_broker::Verdict::Confirmed => Verdict::Confirmed,
+                    dayfly_host::memory_broker::Verdict::Unroutable => Verdict::Unroutable,
+                    dayfly_host::memory_broker::Verdict::Failed => Verdict::Failed,
                 };
             }
         }
@@ -356,7 +356,8 @@ impl Cluster<'_> {
                 *last = (*last).max(self.now + after_ms);
                 after_ms = *last - self.now;
             }
-            let to = to.clone().map_or(dayfly_broker::Route::Anyone, dayfly_broker::Route::One);
+            let to =
+                to.clone().map_or(dayfly_host::memory_broker::Route::Anyone, dayfly_host::memory_broker::Route::One);
             self.schedule(after_ms, Event::Arrive(to, message.clone()));
             first_ms.get_or_insert(after_ms);
         }

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dayfly_broker::Source;
 use dayfly_core::cell::DataType;
 use dayfly_core::dot::Dot;
 use dayfly_core::effect::Route;
 use dayfly_core::frame::{Body, Frame};
+use dayfly_host::memory_broker::Source;
 use dayfly_simulation::client::write_request;
 use dayfly_simulation::cluster::Cluster;
 use dayfly_simulation::node::NodeId;
@@ -265,7 +265,7 @@ fn a_share_whose_content_the_combiner_knows_is_passed_on_all_the_same() {
     cluster.filter = None;
     assert!(value(&mut cluster, ids[1], "all", DataType::GCounter).is_null());
     cluster.tap();
-    cluster.broker.publish(&dayfly_broker::Route::Combiner, &share, cluster.time(), |_| 1);
+    cluster.broker.publish(&dayfly_host::memory_broker::Route::Combiner, &share, cluster.time(), |_| 1);
     operate(&mut cluster, ids[0], "other", DataType::GSet, Deed::Add(vec!["1".into()]));
     cluster.run_for(100).expect("a run");
     assert_eq!(value(&mut cluster, ids[1], "all", DataType::GCounter), 1);

@@ -1,4 +1,4 @@
-//! What repair costs, counted and compared with what was counted when `tests/golden/counts.toml` was last blessed, and with
+//! What repair costs, counted and compared with what was counted when `tests/fixtures/golden/counts.toml` was last blessed, and with
 //! the goals that stand here.
 //!
 //! `DAYFLY_BLESS=1 cargo test --release -p dayfly-simulation costs` writes the file anew.
@@ -32,7 +32,7 @@ fn compare_equal() -> (u64, Repairs) {
 }
 
 fn compare(counts: &BTreeMap<String, u64>) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../golden/counts.toml");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures/golden/counts.toml");
     if std::env::var_os("DAYFLY_BLESS").is_some() {
         let lines = counts.iter().map(|(name, count)| format!("{name} = {count}\n"));
         let text: String =
@@ -43,7 +43,10 @@ fn compare(counts: &BTreeMap<String, u64>) {
     }
     let text = std::fs::read_to_string(&path).expect("the file is there; DAYFLY_BLESS=1 makes it");
     let expected: BTreeMap<String, u64> = toml::from_str(&text).expect("the file holds numbers");
-    assert_eq!(*counts, expected, "the counts differ from tests/golden/counts.toml; if that is meant, bless them");
+    assert_eq!(
+        *counts, expected,
+        "the counts differ from tests/fixtures/golden/counts.toml; if that is meant, bless them"
+    );
 }
 
 #[test]

@@ -208,7 +208,7 @@ fn a_combiner_killed_in_the_midst_of_a_snapshot_has_a_successor_that_writes_it()
 /// The broker loses all that it has, while every replica is frozen.
 fn lose_disk(cluster: &mut Cluster<'_>) {
     cluster.run_for(1_000).expect("a run");
-    cluster.broker = dayfly_broker::Broker::new(cluster.broker.bounds.clone());
+    cluster.broker = dayfly_host::memory_broker::Broker::new(cluster.broker.bounds.clone());
 }
 
 /// Wakes a replica whose host finds its inbox gone.

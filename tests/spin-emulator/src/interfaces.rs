@@ -17,7 +17,7 @@ use super::variables::check_name;
 
 wasmtime::component::bindgen!({
     inline: "
-        package dayfly:spin-platform;
+        package dayfly:spin-emulator;
 
         world imports {
             import spin:key-value/key-value@3.0.0;
@@ -55,7 +55,7 @@ wasmtime::component::bindgen!({
             }
         }
     ",
-    world: "dayfly:spin-platform/imports",
+    world: "dayfly:spin-emulator/imports",
     imports: { default: trappable },
     with: { "spin:key-value/key-value.store": OpenStore },
     require_store_data_send: true,

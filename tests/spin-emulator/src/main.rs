@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use dayfly_spin_platform::{Keeping, Settings, start};
+use dayfly_spin_emulator::{Keeping, Settings, start};
 use serde_json::json;
 
 /// A Spin application on this machine, as by `spin up`: instances come with requests and go when they are idle
@@ -16,7 +16,7 @@ use serde_json::json;
 /// counted (GET /stats) and to drop all instances (POST /evict). What the component writes is on stderr.
 /// Ctrl-C ends it.
 #[derive(Debug, Parser)]
-#[command(name = "spin-platform", max_term_width = 100)]
+#[command(name = "spin-emulator", max_term_width = 100)]
 struct Arguments {
     /// The folder with the application's spin.toml
     #[arg(long, value_name = "FOLDER")]

@@ -17,7 +17,7 @@ pub enum Host {
     Native,
     /// A function of the platform in `tests/src/platform.rs`.
     Lambda,
-    /// An application under `spin-platform`.
+    /// An application under `spin-emulator`.
     Spin,
 }
 

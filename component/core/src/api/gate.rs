@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use dayfly_keys::{Claims, Right, TokenKeys, fingerprint};
+use dayfly_crypto::{Claims, Right, TokenKeys, fingerprint};
 
 use super::{Answer, Kind, WriteAnswer, header, parse, scope};
 use crate::effect::Effects;

@@ -3,7 +3,7 @@
 //! Only the gate sees the access token. Hosts pass on the query that it returns, so the scope
 //! travels as a last parameter, which the gate also removes from what a client has sent.
 
-use dayfly_keys::{Claims, fingerprint};
+use dayfly_crypto::{Claims, fingerprint};
 
 use super::{header, hex};
 use crate::http::Request;

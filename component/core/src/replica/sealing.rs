@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use dayfly_keys::{ClusterKeys, NONCE_BYTES, Opened, Place, Unopened};
+use dayfly_crypto::{ClusterKeys, NONCE_BYTES, Opened, Place, Unopened};
 
 use super::Replica;
 use crate::effect::{Frame, Route};

@@ -1,7 +1,7 @@
 //! Stored state: pieces for the host to store, pieces that it loads again, and the state that a replica itself kept
 //! over a long freeze.
 
-use dayfly_keys::Place;
+use dayfly_crypto::Place;
 
 use super::Replica;
 use crate::effect::{Effects, Part, Route, Saved};

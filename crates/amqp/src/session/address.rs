@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use dayfly_amqp::{has_bare_separator, masked};
+use crate::{has_bare_separator, masked};
 
 /// What stands in the variable `broker`: `amqp://user:password@host:port/vhost`. What is left out is `guest`, `guest`,
 /// `localhost`, 5672 and `/`. User, password and vhost are percent-encoded.

@@ -1,8 +1,8 @@
 //! What the broker delivers of the inbox, of `combiner` and of `anyone`.
 
+use crate::{ANYONE_PREFETCH, Ack, PREFETCH, Refusal, Source, TAKE_OVER};
 use amq_protocol::protocol::{AMQPClass, basic};
 use amq_protocol::types::FieldTable;
-use dayfly_amqp::{ANYONE_PREFETCH, Ack, PREFETCH, Refusal, Source, TAKE_OVER};
 
 use super::header::Header;
 use super::opening::Phase;

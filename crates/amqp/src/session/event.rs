@@ -1,7 +1,7 @@
 //! What goes into a session and what comes out, but for bytes.
 
-use dayfly_amqp::{Birth, Bounds, Names, Route, Source};
-pub use dayfly_driver::Verdict;
+pub use crate::Verdict;
+use crate::{Birth, Bounds, Names, Route, Source};
 
 use super::Address;
 

@@ -1,6 +1,6 @@
 //! The two things from a broker that hold tables, of which only what we need is read: tables are passed over whole.
 
-use dayfly_amqp::DeliveryLimit;
+use crate::DeliveryLimit;
 
 /// The broker's greeting.
 #[derive(Debug, PartialEq, Eq)]

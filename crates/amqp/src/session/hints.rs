@@ -1,6 +1,6 @@
 //! What has to be changed where, on Spin.
 
-use dayfly_amqp::{Hints, Refusal};
+use crate::{Hints, Refusal};
 
 use super::Address;
 

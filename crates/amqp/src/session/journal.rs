@@ -1,8 +1,8 @@
 //! Reading the log: a stream, from its first message to a mark that is put at its end when it is opened.
 
+use crate::{Ack, LOG_MARK, LOG_MARK_BODY, LOG_PREFETCH, LOG_START, LogMark, Logged, Refusal};
 use amq_protocol::protocol::basic::{self, AMQPProperties};
 use amq_protocol::protocol::{AMQPClass, channel};
-use dayfly_amqp::{Ack, LOG_MARK, LOG_MARK_BODY, LOG_PREFETCH, LOG_START, LogMark, Logged, Refusal};
 
 use super::consuming;
 use super::header::Header;

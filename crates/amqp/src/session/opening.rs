@@ -2,9 +2,9 @@
 //!
 //! Requests are sent without waiting for each answer, since the way to the broker and back is most of a cold start.
 
+use crate::{PREFETCH, Queue, Refusal, TAKE_OVER_MAX, is_of_no_queue, is_of_other_type};
 use amq_protocol::protocol::{AMQPClass, basic, channel, confirm, connection, exchange, queue};
 use amq_protocol::types::{AMQPValue, FieldTable};
-use dayfly_amqp::{PREFETCH, Queue, Refusal, TAKE_OVER_MAX, is_of_no_queue, is_of_other_type};
 
 use super::dispatch::UNASKED;
 use super::header::Start;

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use crate::{Birth, Names, Publication, Route, TAKE_OVER, TAKE_OVER_BODY, TAKE_OVER_TTL_MS};
 use amq_protocol::protocol::basic::{AMQPProperties, Publish};
-use dayfly_amqp::{Birth, Names, Publication, Route, TAKE_OVER, TAKE_OVER_BODY, TAKE_OVER_TTL_MS};
 
 use super::writer::Writer;
 use super::{Frame, PUBLISH, Verdict};

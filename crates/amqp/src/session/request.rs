@@ -1,7 +1,7 @@
 //! What the broker was asked, and how it is told when it refuses.
 
+use crate::Names;
 use amq_protocol::protocol::{AMQPClass, basic, channel, confirm, exchange, queue};
-use dayfly_amqp::Names;
 
 /// What a consumer is called on its channel.
 pub(super) const INBOX_TAG: &str = "inbox";

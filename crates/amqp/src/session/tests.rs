@@ -2,11 +2,11 @@
 
 mod frames;
 
+use crate::{Birth, Bounds, Names, Route, Source};
 use amq_protocol::frame::{AMQPFrame, parse_frame};
 use amq_protocol::protocol::basic::{AMQPMethod as Basic, AMQPProperties};
 use amq_protocol::protocol::connection::AMQPMethod as Connecting;
 use amq_protocol::protocol::{AMQPClass, basic, channel, connection, queue};
-use dayfly_amqp::{Birth, Bounds, Names, Route, Source};
 
 use self::frames::*;
 use super::reader::AROUND;

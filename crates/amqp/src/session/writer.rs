@@ -1,10 +1,10 @@
 //! What is to be written to the socket.
 
+use crate::Argument;
 use amq_protocol::frame::{AMQPContentHeader, AMQPFrame, ProtocolVersion, WriteContext, gen_frame};
 use amq_protocol::protocol::AMQPClass;
 use amq_protocol::protocol::basic::{self, AMQPProperties};
 use amq_protocol::types::{AMQPValue, FieldTable};
-use dayfly_amqp::Argument;
 
 use super::reader::{AROUND, END};
 

@@ -4,9 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use dayfly_bucket::Credentials;
-use dayfly_caller::sign_for_lambda;
-use dayfly_engine::Secret;
+use dayfly_amqp::Secret;
+use dayfly_host::aws::Credentials;
+use dayfly_host::aws::sign_for_lambda;
 use ureq::http::request::Builder;
 use ureq::http::{HeaderName, HeaderValue, Request, Uri};
 use ureq::tls::{PemItem, RootCerts, TlsConfig, TlsProvider, parse_pem};

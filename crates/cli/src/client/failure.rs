@@ -2,8 +2,6 @@
 
 use std::fmt;
 
-use dayfly_engine::BrokerError;
-
 use super::refusal::Refusal;
 
 /// An error whose exit code is promised to scripts.
@@ -50,16 +48,6 @@ impl Failure {
             Self::Unreachable { .. } | Self::NoAnswer { .. } | Self::NoBroker(_) => 3,
             Self::InDoubt(_) | Self::Unconfirmed(_) | Self::Unanswered(_) => 5,
             Self::TakenOver(_) => 6,
-        }
-    }
-
-    /// For a command that could not go on because of the broker.
-    pub fn of_broker(error: &BrokerError) -> Self {
-        let text = error.to_string();
-        match error {
-            BrokerError::Unreachable(_) => Self::NoBroker(text),
-            BrokerError::Refused(_) => Self::BrokerRefused(text),
-            BrokerError::TakenOver => Self::TakenOver(text),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::io::{BufRead, BufReader};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dayfly_engine::amqp::masked;
+use dayfly_amqp::masked;
 use ureq::http::request::Builder;
 use ureq::http::{Request, Response};
 use ureq::{Agent, Body, Proxy, Timeout};

@@ -19,13 +19,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use dayfly_amqp::masked;
 use dayfly_conformance::http::Request;
 use dayfly_conformance::player::play;
 use dayfly_conformance::scenario::Scenario;
 use dayfly_conformance::shipped::scenarios;
 use dayfly_conformance::stage::Runner;
-use dayfly_engine::amqp::masked;
-use dayfly_engine::{SystemWorld, World};
 use serde_json::Value;
 
 use self::awake::keep_awake;
@@ -100,7 +99,7 @@ pub fn run(args: &ConformanceArgs) -> anyhow::Result<ExitCode> {
     }
     let known = || Failure::Usage("--filter: no scenario has such a name; without it the report lists all".to_owned());
     ensure!(!chosen.is_empty(), known());
-    let own = format!("conformance-{:08x}-", SystemWorld.random_u64() >> 32);
+    let own = format!("conformance-{:08x}-", getrandom::u64().expect("the system provides randomness") >> 32);
     let stop = Arc::new(AtomicBool::new(false));
     let (raised, prefix) = (Arc::clone(&stop), own.clone());
     let on_signal = move || {

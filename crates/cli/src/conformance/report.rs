@@ -11,7 +11,7 @@ use super::deployment::Deployment;
 
 pub struct Case {
     pub name: String,
-    /// The file of `tests/scenarios` that it stands in.
+    /// The file of `crates/conformance/scenarios` that it stands in.
     pub file: String,
     /// The promise that it checks.
     pub checks: String,

@@ -8,8 +8,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use dayfly_cost::{Bill, MONTH_S, Prices};
-use dayfly_engine::world::system_now_ms;
+use crate::pricing::{Bill, MONTH_S, Prices};
+use dayfly_host::clock::system_now_ms;
 use serde_json::json;
 
 use super::answer::{Answer, Kind, Outcome, Trouble};

@@ -1,7 +1,7 @@
 //! The Invoke API of AWS Lambda.
 
-use dayfly_bucket::Credentials;
-use dayfly_caller::sign_for_lambda;
+use dayfly_host::aws::Credentials;
+use dayfly_host::aws::sign_for_lambda;
 use serde_json::{Value, json};
 use ureq::Agent;
 use ureq::http::Request;

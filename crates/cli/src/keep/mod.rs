@@ -22,14 +22,13 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use clap::Args;
-use dayfly_engine::{SystemWorld, World};
 use serde_json::json;
 
 use crate::client::Failure;
 use crate::client::access::AccessArgs;
 use crate::client::arguments::duration;
+use crate::pricing::{Architecture, Prices};
 use call::Caller;
-use dayfly_cost::{Architecture, Prices};
 use keeper::{Keeper, KeeperEvent, Orders};
 use planner::Policy;
 use reporter::Reporter;
@@ -165,8 +164,13 @@ pub fn run(args: &KeepArgs) -> anyhow::Result<()> {
     let targets: Vec<_> =
         args.targets.iter().map(|wish| json!({ "target": wish.target.to_string(), "wanted": wish.wanted })).collect();
     reporter.say(false, Some(&text), &json!({ "event": "keeping", "seconds": args.seconds, "targets": targets }))?;
-    let orders =
-        Orders { policy, memory_mib: args.memory_mb, prices, lasts: args.lasts, seed: SystemWorld.random_u64() };
+    let orders = Orders {
+        policy,
+        memory_mib: args.memory_mb,
+        prices,
+        lasts: args.lasts,
+        seed: getrandom::u64().expect("the system provides randomness"),
+    };
     let caller = Caller::new(args.seconds, args.endpoint_url.clone(), access);
     let keeper = Keeper::new(orders, caller, args.targets.clone(), reporter);
     keeper::listen(tell.clone())?;

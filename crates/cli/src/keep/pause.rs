@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dayfly_engine::Chance;
+use dayfly_host::Rng;
 
 /// The pause after a first failure is at most so long; it doubles with each that follows.
 const FIRST: Duration = Duration::from_millis(500);
@@ -25,7 +25,7 @@ impl Pause {
     /// A call failed. The pause is a random part, half at least, of a time that doubles, so that many keepers and
     /// replicas do not come back at once; what the target asked for is heeded. Failures of calls that were begun before
     /// the present pause are part of the same trouble and count once.
-    pub fn failed(&mut self, now: Duration, begun: Duration, asked: Option<Duration>, chance: &mut Chance) {
+    pub fn failed(&mut self, now: Duration, begun: Duration, asked: Option<Duration>, chance: &mut Rng) {
         let asked = asked.unwrap_or_default().min(ASKED_MAX);
         self.until = self.until.max(now + asked);
         if self.failures > 0 && begun < self.set {
@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn pauses_double_within_their_bounds_and_end_with_a_success() {
-        let (mut pause, mut chance) = (Pause::default(), Chance::new(1));
+        let (mut pause, mut chance) = (Pause::default(), Rng::new(1));
         assert_eq!(pause.until(), ms(0));
         let mut now = ms(1_000);
         for most in [500, 1_000, 2_000, 4_000, 8_000, 10_000, 10_000] {
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn what_the_target_asks_for_is_heeded_within_a_minute() {
-        let (mut pause, mut chance) = (Pause::default(), Chance::new(1));
+        let (mut pause, mut chance) = (Pause::default(), Rng::new(1));
         pause.failed(ms(0), ms(0), Some(ms(7_000)), &mut chance);
         assert_eq!(pause.until(), ms(7_000));
         pause.succeeded();
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn a_burst_that_fails_counts_once() {
-        let (mut pause, mut chance) = (Pause::default(), Chance::new(1));
+        let (mut pause, mut chance) = (Pause::default(), Rng::new(1));
         for at in 10..20 {
             pause.failed(ms(at), ms(1), None, &mut chance);
         }

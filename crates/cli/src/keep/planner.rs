@@ -14,7 +14,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use dayfly_engine::Chance;
+use dayfly_host::Rng;
 
 use super::pause::Pause;
 
@@ -59,7 +59,7 @@ pub struct Planner {
     policy: Policy,
     targets: Vec<Kept>,
     bootstraps: VecDeque<Duration>,
-    chance: Chance,
+    chance: Rng,
     id: u64,
 }
 
@@ -97,7 +97,7 @@ impl Chain {
 
 impl Planner {
     pub fn new(policy: Policy, seed: u64) -> Self {
-        Self { policy, targets: Vec::new(), bootstraps: VecDeque::new(), chance: Chance::new(seed), id: 0 }
+        Self { policy, targets: Vec::new(), bootstraps: VecDeque::new(), chance: Rng::new(seed), id: 0 }
     }
 
     pub fn add(&mut self, wanted: usize) -> usize {
@@ -282,5 +282,4 @@ fn earlier(at: Duration, wished: Duration, round: Duration, distance: Duration) 
 }
 
 #[cfg(test)]
-#[path = "planner_tests.rs"]
 mod tests;

@@ -8,7 +8,7 @@ use super::planner::{Awake, Planner, Policy};
 use super::standing::{decimals, month_text};
 use super::target::Wish;
 use crate::client::table::Table;
-use dayfly_cost::{MONTH_S, Prices, Use};
+use crate::pricing::{MONTH_S, Prices, Use};
 
 const BOOTSTRAP: Duration = Duration::from_millis(500);
 const LISTED_MAX: usize = 12;

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::planner::View;
 use crate::client::table::Table;
 use crate::client::text::grouped;
-use dayfly_cost::{FREE_GB_S, FREE_REQUESTS, Prices, Use};
+use crate::pricing::{FREE_GB_S, FREE_REQUESTS, Prices, Use};
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Row {
@@ -177,7 +177,7 @@ fn seconds(ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dayfly_cost::Architecture;
+    use crate::pricing::Architecture;
 
     fn standing(holds: bool) -> Standing {
         let view = View { wanted: 2, awake: 3, waking: 1, handed_on: 1_234, paused_until: None };

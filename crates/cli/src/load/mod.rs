@@ -30,9 +30,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::Progress;
 use anyhow::{bail, ensure};
 use clap::Args;
-use dayfly_experiments::Progress;
 
 use crate::client::Failure;
 use crate::client::arguments::{ClusterArgs, seconds};

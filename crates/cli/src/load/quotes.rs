@@ -69,7 +69,7 @@ fn fault(row: &[u8], separator: u8) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use dayfly_engine::Chance;
+    use dayfly_host::Rng;
 
     use super::*;
 
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn whatever_a_writer_of_tables_makes_is_well() {
-        let mut chance = Chance::new(4180);
+        let mut chance = Rng::new(4180);
         for _ in 0..2_000 {
             let mut writer = csv::Writer::from_writer(Vec::new());
             let cells: Vec<String> = (0..1 + chance.below(4))

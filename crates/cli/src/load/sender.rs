@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use dayfly_experiments::Progress;
+use crate::Progress;
 
 use super::LoadArgs;
 use super::batch::Batch;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dayfly_shelf::Part;
+use dayfly_host::storage::Part;
 
 use super::object::{self, Name};
 use crate::checkpoint::VaultError;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use dayfly_shelf::Part;
+use dayfly_host::storage::Part;
 
 use super::object::Name;
 

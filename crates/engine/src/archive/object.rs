@@ -8,7 +8,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use dayfly_shelf::{Part, bundle};
+use dayfly_host::storage::{Part, bundle};
 use sha2::{Digest, Sha256};
 
 use crate::world::{SystemWorld, World, system_now_ms};

@@ -7,8 +7,8 @@ use object_store::aws::{AmazonS3Builder, AwsCredential};
 use object_store::{CredentialProvider, ObjectStore, RetryConfig};
 use ureq::http::Uri;
 
-use crate::credentials::Credentials;
-use crate::transport::{ListingTimeout, Transport};
+use crate::bucket::transport::{ListingTimeout, Transport};
+use dayfly_host::aws::Credentials;
 
 pub(crate) const FORMS: &str = match cfg!(feature = "all-clouds") {
     true => "must name a bucket as s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX",

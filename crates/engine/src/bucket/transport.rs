@@ -16,7 +16,7 @@ use ureq::http::{Method, Request, Response};
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, AsSendBody};
 
-use crate::transient::{Transient, is_transient};
+use crate::bucket::transient::{Transient, is_transient};
 
 /// How long a request may take, and for how many bytes it gets a second more.
 const REQUEST_MAX: Duration = Duration::from_secs(5);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use dayfly_broker::{Message, Route, Source};
+use dayfly_host::memory_broker::{Message, Route, Source};
 use tokio::sync::Notify;
 
 use super::{BusConfig, BusStats, Faults};
@@ -15,7 +15,7 @@ use crate::world::{Chance, VirtualClock};
 
 type Name = Arc<str>;
 /// What the lock is around.
-pub(super) type Queues = dayfly_broker::Broker<Name, Bytes>;
+pub(super) type Queues = dayfly_host::memory_broker::Broker<Name, Bytes>;
 
 /// Names a link; never used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -256,7 +256,7 @@ impl State {
             // The first may be of any size.
             let bytes_max = if deliveries.is_empty() { usize::MAX } else { BATCH_BYTES_MAX.saturating_sub(bytes) };
             let Some(delivery) = self.broker.take(name, bytes_max, now) else { break };
-            let dayfly_broker::Delivery { tag, source, message } = delivery;
+            let dayfly_host::memory_broker::Delivery { tag, source, message } = delivery;
             bytes += message.body.len();
             deliveries.push(Delivery { tag, source, body: message.body, redelivered: message.redelivered });
         }

@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
-use dayfly_broker::{Bounds, Broker, Message, Route, Source, Verdict};
 use dayfly_engine::contract::{self, Config, Effects, Frame, Receipt, Request, Response};
 use dayfly_engine::{Chance, Instance, Lost, Runtime, VirtualClock, VirtualWorld, usual_config};
+use dayfly_host::memory_broker::{Bounds, Broker, Message, Route, Source, Verdict};
 use serde_json::Value;
 
 use crate::moment::Moment;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use dayfly_engine::{Instance, contract};
-use dayfly_shelf::{Part, Saved, Shelf, Values};
+use dayfly_host::storage::{Part, Saved, Shelf, Values};
 use futures_util::FutureExt;
 
 use super::cluster::{Cluster, Seat};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dayfly_cost::{Architecture, Bill, FREE_GB_S, FREE_REQUESTS, MONTH_S, Prices, Use};
+use dayfly_cli::pricing::{Architecture, Bill, FREE_GB_S, FREE_REQUESTS, MONTH_S, Prices, Use};
 use serde::Serialize;
 
 use crate::message::NodeId;

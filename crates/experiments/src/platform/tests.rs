@@ -17,7 +17,7 @@ fn platform(part: &str) -> PlatformModel {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
     let limits = Limits { instances: 1, ..Limits::default() };
     let component = || {
-        let usual = || concat!(env!("CARGO_MANIFEST_DIR"), "/../target/component/dayfly-replica.wasm").into();
+        let usual = || concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/component/dayfly-replica.wasm").into();
         let path = std::env::var_os("DAYFLY_COMPONENT").unwrap_or_else(usual);
         std::fs::read(&path).unwrap_or_else(|error| panic!("{path:?}: {error}; cargo xtask component"))
     };

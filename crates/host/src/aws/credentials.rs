@@ -37,7 +37,7 @@ impl Credentials {
     /// `~/.aws/credentials`. An error says that there are none, or what is wrong with them.
     /// Read anew for each call, they may be renewed while the program runs.
     pub fn find() -> Result<Self, String> {
-        Self::find_in(crate::provider::variable)?.ok_or_else(|| NONE.to_owned())
+        Self::find_in(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))?.ok_or_else(|| NONE.to_owned())
     }
 
     fn find_in(variable: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, String> {

@@ -2,7 +2,7 @@
 
 use dayfly_amqp::ANYONE_PREFETCH;
 
-/// The bounds of a broker. A message counts its body and [`crate::MESSAGE_OVERHEAD_BYTES`].
+/// The bounds of a broker. A message counts its body and [`crate::memory_broker::MESSAGE_OVERHEAD_BYTES`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bounds {
     /// How much an inbox holds, in bytes; at it, the oldest is dropped. What is dropped is healed by repair, which costs more
@@ -17,7 +17,7 @@ pub struct Bounds {
     /// How many messages of its inbox, and how many of `combiner`, a replica holds unacknowledged.
     pub prefetch: usize,
     /// How much of what was sent to `everyone`, and to the log itself, is kept to be read again, in bytes; at it, the oldest goes.
-    /// A message counts its body and [`crate::ENTRY_OVERHEAD_BYTES`]. 0, the default: there is no log, and what is sent to it is
+    /// A message counts its body and [`crate::memory_broker::ENTRY_OVERHEAD_BYTES`]. 0, the default: there is no log, and what is sent to it is
     /// unroutable.
     pub log_bytes: usize,
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use dayfly_amqp::{Route, Source, Verdict};
 
-use crate::queue::Queue;
-use crate::{Bounds, Log, Message};
+use crate::memory_broker::queue::Queue;
+use crate::memory_broker::{Bounds, Log, Message};
 
 /// A message that was taken.
 #[derive(Clone, Debug)]

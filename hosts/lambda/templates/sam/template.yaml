@@ -278,7 +278,7 @@ Resources:
 
 Outputs:
   Url:
-    Description: The database, as wit/http-api.md describes it
+    Description: The database, as docs/http-api.md describes it
     Value: !GetAtt ReplicaUrl.FunctionUrl
   FunctionName:
     Description: For `dayfly keep`, as lambda:NAME@REGION=N

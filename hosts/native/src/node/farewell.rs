@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use dayfly_commands::text::counted;
+use dayfly_cli::text::counted;
 use dayfly_engine::{LEAVE_PATIENCE, Replica, Report};
 use tokio::time::timeout;
 use tracing::{info, warn};

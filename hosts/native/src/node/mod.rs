@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
-use dayfly_commands::Failure;
+use dayfly_cli::Failure;
 use dayfly_engine::{
     BrokerError, Cause, Confirm, DirectoryVault, Ended, Gate, Lease, Replica, ReplicaOptions, Runtime, SystemWorld,
     Vault,
@@ -126,7 +126,7 @@ async fn node(
 ) -> Result<()> {
     let mut end = Signals::new()?;
     let (listener, url) = replica::listen(values).await?;
-    let broker = replica::Brokerage::of(values).connect().map_err(|error| Failure::of_broker(&error))?;
+    let broker = replica::Brokerage::of(values).connect().map_err(|error| replica::broker_failure(&error))?;
     let sender = has_sender.then(|| Sender::start(options.confirm == Confirm::Local));
     let sender = sender.transpose().context("no threads to be had")?;
     let gate = Gate::of(&runtime);
@@ -208,7 +208,7 @@ fn end_failure(name: &str, ended: Ended) -> anyhow::Error {
              (--name)"
         ))
         .into(),
-        Ended::Refused(error) => Failure::of_broker(&error).into(),
+        Ended::Refused(error) => replica::broker_failure(&error).into(),
         Ended::Killed | Ended::Left | Ended::Lost(_) => anyhow!("the replica {name} has ended: {ended}"),
     }
 }

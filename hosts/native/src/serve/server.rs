@@ -7,8 +7,8 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use dayfly_engine::{Gate, SystemWorld, Watched, World, contract};
-use dayfly_events::{TYPE, Waits, is_read};
-use dayfly_pages::Strangers;
+use dayfly_host::http::origin::Strangers;
+use dayfly_host::http::wait::{TYPE, Waits, is_read};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Bytes, Incoming};
 use hyper::http::request::Parts;
@@ -222,7 +222,7 @@ async fn wake_one<H: House>(house: &H, name: Option<&str>, body: &[u8]) -> Resul
 fn log(parts: &Parts, id: &HeaderValue, response: &Response<Body>, began: Instant) {
     let status = response.status().as_u16();
     let text = |value: &HeaderValue| value.to_str().unwrap_or_default().to_owned();
-    let path = || dayfly_commands::text::excerpt(parts.uri.path(), LOGGED_PATH_CHARS);
+    let path = || dayfly_cli::text::excerpt(parts.uri.path(), LOGGED_PATH_CHARS);
     let replica = || response.headers().get("dayfly-replica").map(text).unwrap_or_default();
     let ms = || began.elapsed().as_millis() as u64;
     // Whoever probes asks all the time, and is answered.
@@ -279,7 +279,7 @@ async fn read(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>, Refusa
     }
 }
 
-/// Whether the API may look at this header (wit/http-api.md). Browsers send a dozen others, and each would be copied into the
+/// Whether the API may look at this header (docs/http-api.md). Browsers send a dozen others, and each would be copied into the
 /// component.
 fn is_for_the_api(name: &HeaderName, value: &HeaderValue) -> bool {
     match name.as_str() {

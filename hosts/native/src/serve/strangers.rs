@@ -1,6 +1,6 @@
-//! Pages on the web that ask for something: what `dayfly-pages` says of them, for this server.
+//! Pages on the web that ask for something: what `dayfly_host::http::origin` says of them, for this server.
 
-use dayfly_pages::{Headers, Stranger, Strangers};
+use dayfly_host::http::origin::{Headers, Stranger, Strangers};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use hyper::http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
@@ -27,7 +27,7 @@ pub fn admit(strangers: &Strangers, parts: &Parts) -> Result<Page, Refusal> {
 pub fn permission(parts: &Parts, page: &Page) -> Option<Response<Body>> {
     page.as_ref()?;
     let header = |name: &str| parts.headers.get(name)?.to_str().ok();
-    let permission = dayfly_pages::permission(parts.method.as_str(), header)?;
+    let permission = dayfly_host::http::origin::permission(parts.method.as_str(), header)?;
     let mut response = Response::new(Body::default());
     *response.status_mut() = StatusCode::NO_CONTENT;
     add(permission, response.headers_mut());
@@ -36,7 +36,7 @@ pub fn permission(parts: &Parts, page: &Page) -> Option<Response<Body>> {
 
 /// Lets the page see an answer.
 pub fn show(page: Page, headers: &mut HeaderMap) {
-    add(page.map(|origin| dayfly_pages::shown(&origin)).unwrap_or_default(), headers);
+    add(page.map(|origin| dayfly_host::http::origin::shown(&origin)).unwrap_or_default(), headers);
 }
 
 fn add(more: Headers, headers: &mut HeaderMap) {

@@ -1,11 +1,11 @@
-//! Answers that wait until there is something to say (`dayfly-events`).
+//! Answers that wait until there is something to say (`dayfly_host::http::wait`).
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use dayfly_engine::Watched;
 use dayfly_engine::contract::{self, Request};
-use dayfly_events::{COMMENT, COMMENT_EVERY, EVENT_END, RETRY, Waits, is_not_yet, is_read, start_of_news};
+use dayfly_host::http::wait::{COMMENT, COMMENT_EVERY, EVENT_END, RETRY, Waits, is_not_yet, is_read, start_of_news};
 use hyper::body::Bytes;
 use hyper::http::{HeaderName, HeaderValue, Response, header};
 use tokio::sync::mpsc;
@@ -152,7 +152,7 @@ pub async fn stream<H: House>(
     });
     let mut response = Response::new(Body::Events(body));
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(dayfly_events::TYPE));
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(dayfly_host::http::wait::TYPE));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     // Who answered first, and whether it was still being filled.
     for (name, value) in said.iter().filter(|(name, _)| matches!(&**name, "dayfly-replica" | "dayfly-complete")) {

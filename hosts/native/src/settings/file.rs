@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use dayfly_commands::Failure;
+use dayfly_cli::Failure;
 use toml::de::{DeTable, DeValue};
 
 use super::kind::Kind;

@@ -2,8 +2,8 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
+use dayfly_crypto::{ClusterKeys, TokenKeys};
 use dayfly_engine::Secret;
-use dayfly_keys::{ClusterKeys, TokenKeys};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Kind {

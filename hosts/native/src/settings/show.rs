@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use dayfly_commands::{Table, text};
+use dayfly_cli::{Table, text};
 use serde_json::json;
 
 use super::given::{Any, Given};

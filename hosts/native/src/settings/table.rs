@@ -249,10 +249,6 @@ settings! {
 }
 
 #[cfg(test)]
-#[path = "../../tests/manual/mod.rs"]
-mod manual;
-
-#[cfg(test)]
 mod tests {
     use super::*;
 
@@ -281,7 +277,7 @@ mod tests {
                 );
             }
         }
-        manual::assert_has_table("settings.md", &(page + "\n"));
+        dayfly_test_support::manual::assert_has_table("settings.md", &(page + "\n"));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use dayfly_commands::Failure;
+use dayfly_cli::Failure;
 use dayfly_engine::Secret;
 
 use super::file;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dayfly_commands::text::counted;
+use dayfly_cli::text::counted;
 use dayfly_engine::{Chance, Ended, Phase, Replica, Report};
 use tokio::task::JoinSet;
 

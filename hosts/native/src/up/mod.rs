@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use clap::Args;
-use dayfly_commands::Failure;
+use dayfly_cli::Failure;
 use dayfly_engine::{Gate, Runtime, SystemWorld, World};
 use serde_json::json;
 use tokio::sync::watch;
@@ -119,7 +119,7 @@ async fn up(
 ) -> Result<()> {
     let mut end = Signals::new()?;
     let (listener, url) = replica::listen(values).await?;
-    let broker = plan.broker.connect().map_err(|error| Failure::of_broker(&error))?;
+    let broker = plan.broker.connect().map_err(|error| replica::broker_failure(&error))?;
     let gate = Gate::of(&runtime);
     let platform = LocalPlatform::new(runtime, broker, replicas.clone(), plan.settings);
     let reporter = Reporter::new(Arc::clone(&platform), json);

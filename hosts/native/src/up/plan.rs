@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use dayfly_commands::Failure;
+use dayfly_cli::Failure;
 use dayfly_engine::{Lease, Limits, ReplicaOptions, SystemWorld, World};
 
 use crate::replica::{self, Brokerage};

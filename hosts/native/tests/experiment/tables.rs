@@ -72,7 +72,7 @@ fn row<'a>(document: &'a str, begin: &str) -> &'a str {
 fn the_document_is_the_one_of_its_list() {
     let path = root().join("docs/experiments.md");
     let text = fs::read_to_string(&path).expect("it is there");
-    let list = root().join("experiments/tables.toml");
+    let list = root().join("crates/experiments/tables.toml");
     let is_blessed = std::env::var_os("DAYFLY_BLESS").is_some();
     let document = if is_blessed { path.to_str().expect("UTF-8").to_owned() } else { file("experiments.md", &text) };
     let (found, _) = written(list.to_str().expect("UTF-8"), &document, &empty_folder("none"), &["--no-run"]);

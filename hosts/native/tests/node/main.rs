@@ -2,23 +2,16 @@
 //! test` starts one.
 
 mod clocks;
-#[path = "../up/exposition.rs"]
-mod exposition;
 mod farewell;
-#[path = "../up/http.rs"]
-mod http;
 mod leavers;
 mod memory;
 mod memory_only;
 mod process;
-// The tests of the whole have it; not all of it is used here.
-#[allow(dead_code)]
-#[path = "../../../../tests/src/throttle.rs"]
-mod throttle;
 
 use std::io::Read;
 use std::time::Duration;
 
+use dayfly_test_support::{exposition, http};
 use serde_json::{Value, json};
 
 use process::{Process, broker, fresh_cluster, run, wait_for};

@@ -2,9 +2,7 @@
 
 mod changes;
 mod cluster;
-mod exposition;
 mod found;
-mod http;
 mod large_values;
 mod memory_only;
 mod metrics_page;
@@ -18,6 +16,7 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dayfly_test_support::{exposition, http};
 use serde_json::{Value, json};
 
 use cluster::{Cluster, PATIENCE};

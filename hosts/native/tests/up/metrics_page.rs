@@ -1,9 +1,7 @@
 //! The page of the manual on metrics.
 
 use super::cluster::Cluster;
-
-#[path = "../manual/mod.rs"]
-mod manual;
+use dayfly_test_support::manual;
 
 #[test]
 fn the_manual_tells_each_metric() {

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use dayfly_amqp::Secret;
-use dayfly_signature::{KeyPair, sign};
+use dayfly_host::aws::sigv4::{KeyPair, sign};
 use spin_sdk::http::{FullBody, Request, Uri, send};
 use spin_sdk::wasip3::http::types::ErrorCode;
 use spin_sdk::wit_bindgen::spawn;
@@ -84,7 +84,7 @@ async fn post(call: Call, settings: &Settings) -> Result<Reply, String> {
     if let Some(region) = &call.aws_region {
         let (path, query, now_s) = (uri.path(), uri.query().unwrap_or_default(), now_ms() / 1_000);
         let (method, body, service) = ("POST", &call.body, "lambda");
-        let signed = dayfly_signature::Request { method, host, path, query, body, region, service, now_s };
+        let signed = dayfly_host::aws::sigv4::Request { method, host, path, query, body, region, service, now_s };
         for (name, value) in sign(signed, key_pair(settings)?) {
             request = request.header(name, value);
         }

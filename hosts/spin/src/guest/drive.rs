@@ -15,7 +15,7 @@ use super::clock::{now, now_ms, pause, random};
 use super::host::{Host, State};
 use super::invoking::Parked;
 use super::life::tell;
-use crate::session;
+use dayfly_amqp::session;
 
 /// For how long a replica says that it is awake, in milliseconds. It takes that back when it ends in good order.
 pub const LEASE_MS: u64 = 10_000;

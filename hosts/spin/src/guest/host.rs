@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use dayfly_amqp::{Names, Refusal};
 use dayfly_driver::{Disclosure, Driver};
-use dayfly_shelf::Shelf;
+use dayfly_host::storage::Shelf;
 
 use super::answer::{Answer, refusal};
 use super::bindings::dayfly::replica::outbox::Verdict;
@@ -17,8 +17,8 @@ use super::life::{check_cluster_keys, no_replica};
 use super::link::BrokerConnection;
 use super::values::SpinValues;
 use super::writes::{Write, Writes};
-use crate::session::Address;
 use crate::settings::{Confirm, Settings};
+use dayfly_amqp::session::Address;
 
 /// How long the store and the broker have to take a write, in milliseconds.
 pub const CONFIRM_MS: u64 = 10_000;

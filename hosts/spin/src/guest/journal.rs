@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use dayfly_shelf::{BUNDLE_BYTES_MAX, Part};
+use dayfly_host::storage::{BUNDLE_BYTES_MAX, Part};
 
 use super::bindings::dayfly::replica::journal;
 use super::clock::{now_ms, pause};

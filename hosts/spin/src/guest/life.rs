@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dayfly_amqp::{Names, Refusal, Secret};
 use dayfly_driver::Watch;
-use dayfly_shelf::{Loaded, Part, Saved, Shelf};
+use dayfly_host::storage::{Loaded, Part, Saved, Shelf};
 use spin_sdk::wasip3::cli::stderr::write_via_stream;
 use spin_sdk::wasip3::wit_stream;
 use spin_sdk::wit_bindgen::spawn;
@@ -19,8 +19,8 @@ use super::clock::{now, now_ms, pause, random};
 use super::drive::driver;
 use super::host::{Host, Replica, State};
 use super::values::SpinValues;
-use crate::session::Address;
 use crate::settings::Settings;
+use dayfly_amqp::session::Address;
 
 /// How long a newcomer waits to be handed the database, in milliseconds, if somebody serves.
 const BOOTSTRAP_MS: u32 = 1_000;

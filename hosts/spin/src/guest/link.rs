@@ -11,7 +11,7 @@ use super::host::{Host, State};
 use super::life::tell;
 use super::socket::{self, Reader};
 use super::tls::Tls;
-use crate::session::{Delivery, Opening, Session, SessionEvent};
+use dayfly_amqp::session::{Delivery, Opening, Session, SessionEvent};
 
 /// How long an attempt to connect may take, in milliseconds, and how long the handshake after it.
 const CONNECT_MS: u64 = 2_000;

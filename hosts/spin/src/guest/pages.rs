@@ -1,6 +1,6 @@
-//! Pages on the web that ask for something: what `dayfly-pages` says of them, for Spin.
+//! Pages on the web that ask for something: what `dayfly_host::http::origin` says of them, for Spin.
 
-use dayfly_pages::{Headers, Stranger, permission, shown};
+use dayfly_host::http::origin::{Headers, Stranger, permission, shown};
 use spin_sdk::http::{HeaderMap, Method, Uri};
 
 use super::answer::{Answer, refusal};

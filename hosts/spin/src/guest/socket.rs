@@ -10,7 +10,7 @@ use spin_sdk::wasip3::sockets::types::{
 use spin_sdk::wasip3::wit_stream;
 use spin_sdk::wit_bindgen::{FutureReader, StreamReader, StreamWriter};
 
-use crate::session::{Address, outbound_denied};
+use dayfly_amqp::session::{Address, outbound_denied};
 
 /// The half that is read. It keeps the socket.
 pub struct Reader {

@@ -1,6 +1,6 @@
 //! Spin's key-value store.
 
-use dayfly_shelf::Values;
+use dayfly_host::storage::Values;
 use spin_sdk::key_value::Store;
 
 /// The store of this label; `spin.toml` has to grant it.

@@ -1,11 +1,11 @@
-//! Answers that wait until there is something to say (`dayfly-events`). No task can wake another, so each looks now and then.
+//! Answers that wait until there is something to say (`dayfly_host::http::wait`). No task can wake another, so each looks now and then.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dayfly_events::{COMMENT, COMMENT_EVERY, RETRY, Waits, is_not_yet, news};
+use dayfly_host::http::wait::{COMMENT, COMMENT_EVERY, RETRY, Waits, is_not_yet, news};
 use spin_sdk::http::{IntoResponse, Response, StatusCode, body};
 use spin_sdk::wasip3::http::types;
 use spin_sdk::wit_bindgen::spawn;
@@ -81,7 +81,7 @@ pub async fn stream(
         }
     });
     let mut head = Answer { status: 200, headers: Vec::new(), body: Vec::new() };
-    head = show(head.with("content-type", dayfly_events::TYPE).with("cache-control", "no-store"));
+    head = show(head.with("content-type", dayfly_host::http::wait::TYPE).with("cache-control", "no-store"));
     let mut response = Response::new(body);
     *response.status_mut() = StatusCode::OK;
     for (name, value) in head.headers {

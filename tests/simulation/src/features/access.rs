@@ -4,7 +4,7 @@ use anyhow::{Result, anyhow};
 use dayfly_core::api::Gate;
 use dayfly_core::http::{Request, Response};
 use dayfly_core::time::Timestamp;
-use dayfly_keys::TokenKeys;
+use dayfly_crypto::TokenKeys;
 use serde_json::Value;
 
 use super::scenario::Scenario;

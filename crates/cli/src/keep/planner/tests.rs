@@ -11,7 +11,7 @@ const fn ms(ms: u64) -> Duration {
 const POLICY: Policy = Policy { awake: Duration::from_secs(30), overlap_min: Duration::from_secs(2) };
 
 struct World {
-    chance: Chance,
+    chance: Rng,
     /// A bootstrap takes from half of this to this, in milliseconds.
     bootstrap_ms: u64,
     /// Awake periods are cut short by up to so many milliseconds, as the answer says.
@@ -94,7 +94,7 @@ fn planner(wanted: &[usize], seed: u64) -> Planner {
 #[test]
 fn at_every_moment_some_complete_replica_is_awake() {
     for seed in 0..200 {
-        let mut chance = Chance::new(seed);
+        let mut chance = Rng::new(seed);
         let wanted: Vec<usize> = (0..=chance.below(3)).map(|_| 1 + chance.below(4) as usize).collect();
         let bootstrap_ms = 2 + chance.below(5_000);
         let cut_ms = chance.below(7_000);
@@ -116,7 +116,7 @@ fn at_every_moment_some_complete_replica_is_awake() {
 fn refused_wakes_are_tried_again_in_time() {
     let mut refused = 0;
     for seed in 0..200 {
-        let mut world = World { chance: Chance::new(seed), bootstrap_ms: 200, cut_ms: 0, refused_one_in: 4 };
+        let mut world = World { chance: Rng::new(seed), bootstrap_ms: 200, cut_ms: 0, refused_one_in: 4 };
         refused += run(&mut planner(&[1], seed), &mut world, ms(600_000)).refused;
     }
     assert!(refused > 200, "{refused}");
@@ -149,7 +149,7 @@ fn the_overlap_follows_the_longest_bootstrap_seen() {
 #[test]
 fn renewals_are_spread_evenly_over_a_round() {
     for wanted in [&[2][..], &[5], &[3, 4], &[1, 1, 1, 1]] {
-        let mut world = World { chance: Chance::new(3), bootstrap_ms: 400, cut_ms: 0, refused_one_in: 0 };
+        let mut world = World { chance: Rng::new(3), bootstrap_ms: 400, cut_ms: 0, refused_one_in: 0 };
         let ran = run(&mut planner(wanted, 1), &mut world, ms(900_000));
         let number: usize = wanted.iter().sum();
         let wanted_gap = 28_000 / number as u128;

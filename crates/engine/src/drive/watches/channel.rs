@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dayfly_events::tag_of;
+use dayfly_host::http::wait::tag_of;
 use tokio::sync::{mpsc, watch};
 
 use super::ReadId;

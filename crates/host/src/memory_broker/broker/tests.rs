@@ -189,7 +189,7 @@ impl Bench {
         assert!(consumers().all(|share| share.assigned.len() + share.taken.len() <= BOUNDS.prefetch));
         let log: Vec<usize> = broker.log.read(broker.log.span()).map(Vec::len).collect();
         assert_eq!(log.iter().sum::<usize>(), broker.log.body_bytes());
-        assert!(broker.log.body_bytes() + log.len() * crate::ENTRY_OVERHEAD_BYTES <= BOUNDS.log_bytes);
+        assert!(broker.log.body_bytes() + log.len() * crate::memory_broker::ENTRY_OVERHEAD_BYTES <= BOUNDS.log_bytes);
     }
 
     /// Whoever is told that there is something takes it. Then nothing is left.

@@ -1,0 +1,10 @@
+//! Code that all hosts share. It needs no async runtime, and compiles for WebAssembly guests.
+
+pub mod aws;
+pub mod clock;
+pub mod http;
+pub mod memory_broker;
+mod rng;
+pub mod storage;
+
+pub use rng::Rng;
