@@ -11,7 +11,6 @@ mod front;
 mod pid;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Sender};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
@@ -70,30 +69,21 @@ impl Settings {
 }
 
 /// Why an invocation did not come about.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// There were as many as there may be.
+    #[error("there are as many invocations as there may be: ask again later")]
     Throttled,
     /// A new environment did not come to events, for this reason.
+    #[error("a new environment does not come to events: {0}")]
     NotStarted(String),
     /// The environment ended before it answered, for this reason.
+    #[error("the environment ended before it answered: {0}")]
     Died(String),
     /// The platform ends.
+    #[error("the platform ends")]
     Closed,
 }
-
-impl fmt::Display for Refused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Throttled => write!(f, "there are as many invocations as there may be: ask again later"),
-            Self::NotStarted(reason) => write!(f, "a new environment does not come to events: {reason}"),
-            Self::Died(reason) => write!(f, "the environment ended before it answered: {reason}"),
-            Self::Closed => write!(f, "the platform ends"),
-        }
-    }
-}
-
-impl std::error::Error for Refused {}
 
 /// An environment, as it is told.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

@@ -6,7 +6,6 @@ use std::fs;
 use anyhow::{Context, Result, bail, ensure};
 use wit_component::{DecodedWasm, WitPrinter};
 
-use crate::diff;
 use crate::tally::Tally;
 use crate::workspace::Workspace;
 
@@ -61,13 +60,12 @@ fn matches_golden(workspace: &Workspace, artifact: &Artifact<'_>, bless: bool) -
     }
     let expected = fs::read_to_string(&path)
         .with_context(|| format!("cannot read {golden}; `cargo xtask test --bless` writes it"))?;
-    match diff::lines(&expected, &printed) {
-        None => Ok(()),
-        Some(diff) => bail!(
-            "The built component differs from {golden} (-: the file, +: the component):\n{diff}\
-             If that is meant, `cargo xtask test --bless` writes the file anew."
-        ),
-    }
+    ensure!(
+        expected == printed,
+        "The built component differs from {golden}:\n{}If that is intended, run `cargo xtask test --bless`.",
+        similar::TextDiff::from_lines(&expected, &printed).unified_diff().header(golden, "component")
+    );
+    Ok(())
 }
 
 fn printed_wit(bytes: &[u8]) -> Result<String> {

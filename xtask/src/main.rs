@@ -9,7 +9,6 @@ mod command;
 mod component;
 mod conda;
 mod debian;
-mod diff;
 mod earlier;
 mod experiments;
 mod faketime;

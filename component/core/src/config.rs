@@ -1,7 +1,5 @@
 //! Who a replica is and what its bounds are. Field by field the `config` of `wit/lifecycle.wit`.
 
-use std::fmt;
-
 /// A replica's configuration. [`Config::check`] refuses what is out of bounds; nothing else does.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
@@ -75,21 +73,14 @@ impl KeyLimits {
 }
 
 /// Why a configuration was refused; nothing was started.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{field} must be {bound}")]
 pub struct ConfigError {
     /// The field, as `wit/lifecycle.wit` spells it.
     pub field: &'static str,
     /// What it has to be.
     pub bound: &'static str,
 }
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} must be {}", self.field, self.bound)
-    }
-}
-
-impl std::error::Error for ConfigError {}
 
 /// Whether a text can be the name of a cluster or of a replica.
 pub fn is_name(text: impl AsRef<[u8]>) -> bool {

@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn the_format_is_as_described() {
         let sealed = ClusterKeys::parse(KEY).unwrap().seal(b"dayfly".to_vec(), Place::Inbox, ["c", "r"], || [9; 24]);
-        let hex: String = sealed.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex: String = hex::encode(&sealed);
         assert_eq!(
             hex,
             "e501f31906f2090909090909090909090909090909090909090909090909332950deef932e7e813714b7e748cd2b1b999e30f0d9"

@@ -116,7 +116,7 @@ pub fn fingerprint(token: &str) -> [u8; 32] {
 
 /// A secret for HS256, or a cluster key.
 pub fn new_secret(random: [u8; 32]) -> String {
-    random.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(random)
 }
 
 /// A private key and its public key, as `token-keys` takes them.

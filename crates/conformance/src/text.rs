@@ -117,9 +117,7 @@ pub fn expand(text: &str, variables: &Variables) -> Result<String> {
 }
 
 fn from_hex(text: &str) -> Result<Vec<u8>> {
-    ensure!(text.len().is_multiple_of(2) && text.is_ascii(), "hexadecimal digits come in pairs: {text:?}");
-    let digits = |at: usize| u8::from_str_radix(&text[at..at + 2], 16);
-    (0..text.len()).step_by(2).map(|at| digits(at).with_context(|| format!("no hexadecimal: {text:?}"))).collect()
+    hex::decode(text).with_context(|| format!("not hexadecimal: {text:?}"))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ const HASH_HEX_LEN: usize = 64;
 
 /// The SHA-256 of some bytes as 64 hex digits.
 pub fn hash_hex(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(bytes))
 }
 
 /// Machine code of a component. [`crate::Runtime::precompile`] makes it, [`crate::Runtime::map`] runs it.

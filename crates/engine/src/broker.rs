@@ -6,7 +6,6 @@
 //! replicas' connections, so that a frozen replica finds on waking what was sent meanwhile, and vanish when nobody used
 //! them for the retention.
 
-use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
@@ -138,24 +137,15 @@ pub struct Delivery {
 }
 
 /// Why there is no link.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BrokerError {
     /// The connection broke or could not be made. Attach again after a while.
+    #[error("the broker cannot be reached: {0}")]
     Unreachable(String),
     /// The broker refused. Attaching again would not help until its configuration is mended.
+    #[error("the broker refused: {0}")]
     Refused(String),
     /// Another link took the inbox: two replicas have one name. The earlier one has to end.
+    #[error("another replica of the same name took the inbox")]
     TakenOver,
 }
-
-impl fmt::Display for BrokerError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreachable(detail) => write!(f, "the broker cannot be reached: {detail}"),
-            Self::Refused(detail) => write!(f, "the broker refused: {detail}"),
-            Self::TakenOver => write!(f, "another replica of the same name took the inbox"),
-        }
-    }
-}
-
-impl std::error::Error for BrokerError {}

@@ -51,7 +51,8 @@ pub struct Loaded {
 }
 
 /// Why a vault could not be read or written, for people; it names the path.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("stored state: {0}")]
 pub struct VaultError(pub String);
 
 impl VaultError {
@@ -60,14 +61,6 @@ impl VaultError {
         Self(format!("{what}. It stays there, and is read again at the next start"))
     }
 }
-
-impl std::fmt::Display for VaultError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "stored state: {}", self.0)
-    }
-}
-
-impl std::error::Error for VaultError {}
 
 /// A vault that lives as long as the process: it outlives replicas, and shows in tests what they store.
 #[derive(Debug, Default)]

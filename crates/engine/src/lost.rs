@@ -39,24 +39,15 @@ impl fmt::Display for Lost {
 impl std::error::Error for Lost {}
 
 /// Why a call that may refuse did not succeed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// The replica refused, and is as it was.
+    #[error("{0}")]
     Refused(String),
     /// The instance is lost.
+    #[error("{0}")]
     Lost(Lost),
 }
-
-impl fmt::Display for CallError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Refused(reason) => write!(f, "{reason}"),
-            Self::Lost(lost) => write!(f, "{lost}"),
-        }
-    }
-}
-
-impl std::error::Error for CallError {}
 
 impl From<Lost> for CallError {
     fn from(lost: Lost) -> Self {

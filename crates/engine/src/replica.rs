@@ -20,48 +20,30 @@ use crate::runtime::Runtime;
 use crate::world::World;
 
 /// Why an invocation has no answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvokeError {
     /// The replica ended before it took the request, or is frozen and not to be woken by it, or its awake period ended while the
     /// request waited for a lease: nothing was applied.
+    #[error("the replica ended, or was frozen, before it took the request")]
     NotTaken,
     /// The replica ended after it took the request: a write may or may not have been applied.
+    #[error("the replica ended while it answered: a write may or may not have been applied")]
     InDoubt,
 }
 
-impl fmt::Display for InvokeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotTaken => write!(f, "the replica ended, or was frozen, before it took the request"),
-            Self::InDoubt => write!(f, "the replica ended while it answered: a write may or may not have been applied"),
-        }
-    }
-}
-
-impl std::error::Error for InvokeError {}
-
 /// Why a replica could not be started.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StartError {
     /// There is no room for another instance, or it was lost at once.
+    #[error("{0}")]
     Instance(Lost),
     /// The configuration is out of bounds; the text names field and bound.
+    #[error("{0}")]
     Config(String),
     /// There is no broker, or it refused.
+    #[error("{0}")]
     Broker(BrokerError),
 }
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Instance(lost) => write!(f, "{lost}"),
-            Self::Config(reason) => write!(f, "{reason}"),
-            Self::Broker(error) => write!(f, "{error}"),
-        }
-    }
-}
-
-impl std::error::Error for StartError {}
 
 /// How long a replica that leaves waits for a broker that takes none of its writes: less than the 30 s after which many a
 /// supervisor kills.

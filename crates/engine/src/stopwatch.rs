@@ -49,13 +49,7 @@ impl Drop for Ticker {
 /// The processor time that the calling thread has had; none where the system does not tell.
 pub(crate) fn thread_time() -> Option<Duration> {
     #[cfg(unix)]
-    {
-        let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-        // SAFETY: `time` is a valid place to write one timespec to, and nothing else is touched.
-        let status = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
-        if status == 0 {
-            return Some(Duration::new(time.tv_sec.try_into().ok()?, time.tv_nsec.try_into().ok()?));
-        }
-    }
+    return rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().ok();
+    #[cfg(not(unix))]
     None
 }

@@ -123,24 +123,15 @@ impl Present {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoAnswer {
     /// There is no replica: nothing was applied.
+    #[error("{0}; nothing was applied: send it again")]
     NoReplica(String),
     /// It ended, or the time was over, after it had taken the request.
+    #[error("the replica did not answer: a write may or may not have been applied")]
     InDoubt,
 }
-
-impl fmt::Display for NoAnswer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoReplica(reason) => write!(f, "{reason}; nothing was applied: send it again"),
-            Self::InDoubt => write!(f, "the replica did not answer: a write may or may not have been applied"),
-        }
-    }
-}
-
-impl std::error::Error for NoAnswer {}
 
 impl Life {
     pub fn new(runtime: Runtime, environment: Environment) -> Result<Self, BrokerError> {

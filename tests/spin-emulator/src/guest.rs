@@ -73,7 +73,7 @@ fn component_of(
         parts.update(name);
         parts.update(bytes);
     }
-    let name: String = parts.finalize().iter().map(|byte| format!("{byte:02x}")).collect();
+    let name: String = hex::encode(parts.finalize());
     let path = folder.join(format!("{name}-{:016x}.cwasm", made_for.finish()));
     fs::create_dir_all(folder)?;
     // Tests start many platforms at once. One compiles, and the others wait for it.

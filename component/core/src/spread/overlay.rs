@@ -12,7 +12,6 @@ mod link;
 mod tree;
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use crate::config::is_name;
 use crate::ids::digest::Digest;
@@ -53,16 +52,9 @@ const REMEMBER: u64 = 64;
 const HURRY: u64 = 8;
 
 /// Why neighbours were refused. The previous ones stay.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct OverlayError(String);
-
-impl fmt::Display for OverlayError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for OverlayError {}
 
 impl OverlayError {
     /// For a replica that has a log.

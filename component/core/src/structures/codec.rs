@@ -4,8 +4,6 @@
 //! only for what it has read, and a few hostile bytes cannot ask for a gigabyte. Numbers are bincode 2's variable-length
 //! integers; a longer form than needed is refused, so that there is one encoding of each value.
 
-use std::fmt;
-
 use bincode::config::{Configuration, standard};
 use bincode::error::DecodeError;
 
@@ -14,30 +12,21 @@ const CONFIG: Configuration = standard();
 const ONE_BYTE_MAX: u8 = 250;
 
 /// Why bytes were refused. Nothing of them was used.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// They end before they should.
+    #[error("the bytes end too early")]
     Short,
     /// They go on after they should end.
+    #[error("the bytes go on after the end")]
     Long,
     /// They are no encoding of what was expected; the text names the part.
+    #[error("the bytes are broken: {0}")]
     Broken(&'static str),
     /// They are of a version that this replica does not know.
+    #[error("version {0} is not known here: update this replica")]
     Version(u8),
 }
-
-impl fmt::Display for CodecError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Short => write!(f, "the bytes end too early"),
-            Self::Long => write!(f, "the bytes go on after the end"),
-            Self::Broken(part) => write!(f, "the bytes are broken: {part}"),
-            Self::Version(version) => write!(f, "version {version} is not known here: update this replica"),
-        }
-    }
-}
-
-impl std::error::Error for CodecError {}
 
 /// Walks bytes from the front.
 #[derive(Clone, Debug)]

@@ -32,8 +32,6 @@
 //!   or lie; nothing here is secret.
 //! - Which symbol is next follows from integers alone (see `Row`), so every machine makes the same sketch.
 
-use std::fmt;
-
 /// Symbols a sketch has at most; enough for about 47,000 differences.
 pub const MAX_SYMBOLS: usize = 1 << 16;
 
@@ -65,11 +63,13 @@ pub struct Difference {
 }
 
 /// Why bytes are no sketch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SketchError {
     /// Not a header and whole symbols.
+    #[error("{0} bytes are no sketch")]
     Length(usize),
     /// More than [`MAX_SYMBOLS`].
+    #[error("{0} symbols, of {MAX_SYMBOLS} at most")]
     TooManySymbols(usize),
 }
 
@@ -309,17 +309,6 @@ impl Iterator for Row {
         Some(index as usize)
     }
 }
-
-impl fmt::Display for SketchError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Length(bytes) => write!(f, "{bytes} bytes are no sketch"),
-            Self::TooManySymbols(symbols) => write!(f, "{symbols} symbols, of {MAX_SYMBOLS} at most"),
-        }
-    }
-}
-
-impl std::error::Error for SketchError {}
 
 #[cfg(test)]
 mod tests {

@@ -1,36 +1,46 @@
 //! Why a command failed, and with which exit code.
 
-use std::fmt;
-
 use super::refusal::Refusal;
 
 /// An error whose exit code is promised to scripts.
 #[expect(missing_docs, reason = "`url` and `reason` need no words")]
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// The arguments make no sense; nothing was sent.
+    #[error("{0}")]
     Usage(String),
     /// No connection came about, so nothing was done.
+    #[error("nothing listens at {url}: start a cluster with `dayfly up`, or set --url ({reason})")]
     Unreachable { url: String, reason: String },
     /// The answer to a request that changes nothing did not come.
+    #[error("no answer from {url}: {reason}; nothing was changed")]
     NoAnswer { url: String, reason: String },
     /// A write was sent, and whether it is applied is not known.
+    #[error("the write was sent, and may have been applied or not: {0}. Read before you send it again")]
     InDoubt(String),
     /// The cluster refused and changed nothing.
+    #[error("{0}")]
     Refused(Refusal),
     /// The write is applied on one replica, which will send it again; the broker has not confirmed it yet.
+    #[error("applied on one replica, which will send it again; do not repeat the write ({0})")]
     Unconfirmed(Refusal),
     /// The write is applied; what came behind that in the answer is missing.
+    #[error("the write is applied, do not repeat it; but {0}")]
     Unanswered(String),
     /// What answered does not answer as Dayfly does.
+    #[error("this is no answer of Dayfly's: {0}")]
     Foreign(String),
     /// It was not done, since it would do harm; the text tells what to do.
+    #[error("{0}")]
     Denied(String),
     /// The broker cannot be reached.
+    #[error("{0} (`dayfly doctor` tells more)")]
     NoBroker(String),
     /// The broker takes no replica, or not this one.
+    #[error("{0} (`dayfly doctor` tells more)")]
     BrokerRefused(String),
     /// Another replica took this one's name.
+    #[error("{0}")]
     TakenOver(String),
 }
 
@@ -51,30 +61,3 @@ impl Failure {
         }
     }
 }
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Usage(what) | Self::Denied(what) | Self::TakenOver(what) => f.write_str(what),
-            Self::NoBroker(what) | Self::BrokerRefused(what) => write!(f, "{what} (`dayfly doctor` tells more)"),
-            Self::Unreachable { url, reason } => {
-                write!(f, "nothing listens at {url}: start a cluster with `dayfly up`, or set --url ({reason})")
-            }
-            Self::NoAnswer { url, reason } => write!(f, "no answer from {url}: {reason}; nothing was changed"),
-            Self::InDoubt(reason) => {
-                write!(
-                    f,
-                    "the write was sent, and may have been applied or not: {reason}. Read before you send it again"
-                )
-            }
-            Self::Refused(refusal) => write!(f, "{refusal}"),
-            Self::Unconfirmed(refusal) => {
-                write!(f, "applied on one replica, which will send it again; do not repeat the write ({refusal})")
-            }
-            Self::Unanswered(what) => write!(f, "the write is applied, do not repeat it; but {what}"),
-            Self::Foreign(what) => write!(f, "this is no answer of Dayfly's: {what}"),
-        }
-    }
-}
-
-impl std::error::Error for Failure {}

@@ -3,7 +3,6 @@
 //! What matters most here is what is known of a request that got no answer. If no connection came about, nothing was
 //! sent; in all other cases it may have been acted on.
 
-use std::fmt;
 use std::io::{BufRead, BufReader};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -71,11 +70,13 @@ pub struct Answer {
     pub retry_after: Option<Duration>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Silence {
     /// No connection came about: nothing was sent.
+    #[error("{0}")]
     NotSent(String),
     /// It was sent, in whole or in part, and no answer came.
+    #[error("{0}")]
     NoAnswer(String),
 }
 
@@ -117,16 +118,6 @@ impl Silence {
             Self::NotSent(reason) => Failure::Unreachable { url: masked(url), reason },
             Self::NoAnswer(reason) if changes => Failure::InDoubt(reason),
             Self::NoAnswer(reason) => Failure::NoAnswer { url: masked(url), reason },
-        }
-    }
-}
-
-impl std::error::Error for Silence {}
-
-impl fmt::Display for Silence {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotSent(reason) | Self::NoAnswer(reason) => f.write_str(reason),
         }
     }
 }

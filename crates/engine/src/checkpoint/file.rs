@@ -108,13 +108,7 @@ fn write(path: &Path, part: &Part, hash: &Hash, flush: bool) -> io::Result<()> {
 /// Flushes the file system of this folder.
 #[cfg(target_os = "linux")]
 fn flush_together(folder: &File, _: &[(PathBuf, &Part, Hash)]) -> io::Result<()> {
-    use std::os::fd::AsRawFd;
-
-    // SAFETY: the descriptor is open as long as `folder` is borrowed, and no memory is handed over.
-    match unsafe { libc::syncfs(folder.as_raw_fd()) } {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
+    Ok(rustix::fs::syncfs(folder)?)
 }
 
 #[cfg(not(target_os = "linux"))]

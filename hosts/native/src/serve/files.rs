@@ -3,15 +3,10 @@
 /// Asks for as many as the system permits this process.
 #[cfg(unix)]
 pub fn permit_all() {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: both calls are given a limit of their own, which they write or read and do not keep.
-    unsafe {
-        if libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) == 0 && limit.rlim_cur < limit.rlim_max {
-            limit.rlim_cur = limit.rlim_max;
-            // Where it is refused it stays as it was: connections beyond it wait.
-            libc::setrlimit(libc::RLIMIT_NOFILE, &limit);
-        }
-    }
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    // If this fails, connections beyond the current limit wait.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
 }
 
 /// Other systems have no such limit.
@@ -23,9 +18,7 @@ mod tests {
     #[test]
     fn a_process_may_open_as_many_files_as_the_system_permits() {
         super::permit_all();
-        let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 1 };
-        // SAFETY: it is written to, and not kept.
-        assert_eq!(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) }, 0);
-        assert_eq!(limit.rlim_cur, limit.rlim_max);
+        let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
+        assert_eq!(limit.current, limit.maximum);
     }
 }
