@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use dayfly_conformance::http::{Answer, Request};
+use dayfly_test_support::ScratchPath;
 use serde_json::Value;
 
 use crate::client::Client;
@@ -54,14 +55,12 @@ impl Platform {
 
 /// Where an application's key-value store is. It outlives the application's processes, and goes when it is dropped.
 #[derive(Debug)]
-pub struct StateFolder(PathBuf);
+pub struct StateFolder(ScratchPath);
 
 impl StateFolder {
     /// A new one.
     pub fn new() -> Result<Self> {
-        static NUMBER: AtomicU64 = AtomicU64::new(0);
-        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let folder = env::temp_dir().join(format!("dayfly-spin-{}-{number}", std::process::id()));
+        let folder = ScratchPath::new("spin");
         fs::create_dir_all(folder.join("state"))?;
         Ok(Self(folder))
     }
@@ -73,13 +72,6 @@ impl StateFolder {
 
     fn log(&self) -> PathBuf {
         self.0.join("platform.log")
-    }
-}
-
-impl Drop for StateFolder {
-    fn drop(&mut self) {
-        // What stays behind disturbs nobody.
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
 

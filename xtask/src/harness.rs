@@ -146,6 +146,8 @@ pub fn run_all(
 
 #[cfg(test)]
 mod tests {
+    use dayfly_test_support::ScratchPath;
+
     use super::*;
 
     #[test]
@@ -182,20 +184,20 @@ mod tests {
 
     #[test]
     fn a_program_that_fails_is_named_and_the_others_are_counted() {
-        let folder = std::env::temp_dir().join(format!("dayfly-harness-{}", std::process::id()));
+        let folder = ScratchPath::new("harness");
         let program = |name: &str, script: &str| {
             let path = folder.join(name);
             fs::write(&path, format!("#!/bin/sh\n{script}\n")).expect("the folder can be written");
             let executable = std::os::unix::fs::PermissionsExt::from_mode(0o755);
             fs::set_permissions(&path, executable).expect("it is ours");
-            TestProgram { name: name.to_owned(), path, folder: folder.clone() }
+            TestProgram { name: name.to_owned(), path, folder: folder.to_path_buf() }
         };
         fs::create_dir_all(&folder).expect("there is room");
         let programs = vec![
             program("well", "echo \"test result: ok. $COUNT passed; 0 failed; 0 ignored\""),
             program("ill", "echo 'test result: FAILED. 1 passed; 2 failed; 0 ignored'; exit 101"),
         ];
-        let workspace = Workspace { root: folder.clone(), target: folder.clone() };
+        let workspace = Workspace { root: folder.to_path_buf(), target: folder.to_path_buf() };
         let mut common = Command::new("none");
         common.env("COUNT", "3");
         let lanes = [(); 2].map(|()| Command::new("none"));
@@ -203,6 +205,5 @@ mod tests {
         let error = run_all(&workspace, programs, &common, &lanes, &mut tally).expect_err("one fails");
         assert!(error.to_string().contains("1 of 2 test programs failed") && error.to_string().contains("-ill: "));
         assert_eq!(tally, Tally { passed: 4, failed: 2, ignored: 0 });
-        fs::remove_dir_all(&folder).expect("it is ours");
     }
 }

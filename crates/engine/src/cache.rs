@@ -84,6 +84,8 @@ fn keep(path: &Path, code: &[u8]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use dayfly_test_support::ScratchPath;
+
     use std::time::SystemTime;
 
     use super::*;
@@ -105,7 +107,7 @@ mod tests {
 
     #[test]
     fn code_is_compiled_once_and_again_if_its_file_is_broken() {
-        let folder = env::temp_dir().join(format!("dayfly-cache-{}", std::process::id()));
+        let folder = ScratchPath::new("cache");
         make_private(&folder).expect("a folder");
         let engine = Engine::default();
         let component = |bytes: &[u8]| component(&engine, bytes, &hash_hex(bytes), &folder);
@@ -127,18 +129,16 @@ mod tests {
         component(&other).expect("it compiles");
         let left = files(&folder);
         assert!(left.len() == 1 && !left.contains(&file), "{left:?}");
-        fs::remove_dir_all(&folder).expect("it is removed");
     }
 
     #[cfg(unix)]
     #[test]
     fn a_folder_in_which_others_may_write_is_not_trusted() {
         use std::os::unix::fs::PermissionsExt as _;
-        let folder = env::temp_dir().join(format!("dayfly-cache-open-{}", std::process::id()));
+        let folder = ScratchPath::new("cache");
         make_private(&folder).expect("a folder");
         assert!(is_private(&folder));
         fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).expect("it is ours");
         assert!(!is_private(&folder));
-        fs::remove_dir_all(&folder).expect("it is removed");
     }
 }

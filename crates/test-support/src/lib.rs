@@ -5,4 +5,7 @@ pub mod http;
 pub mod manual;
 pub mod poll;
 pub mod port;
+mod scratch;
 pub mod throttle;
+
+pub use scratch::ScratchPath;

@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use dayfly_test_support::ScratchPath;
 use dayfly_test_support::port::free_port;
 use serde_json::json;
 
@@ -17,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// Both, until this is dropped.
 pub struct Redis {
     processes: Vec<Child>,
-    folder: PathBuf,
+    folder: ScratchPath,
     /// Where webdis listens.
     pub url: String,
 }
@@ -25,7 +26,7 @@ pub struct Redis {
 impl Redis {
     /// Starts them on free loopback ports with an empty database. `sync` sets `appendfsync`.
     pub fn start(sync: &str) -> Result<Self> {
-        let folder = std::env::temp_dir().join(format!("dayfly-bench-redis-{}-{sync}", std::process::id()));
+        let folder = ScratchPath::new("redis");
         fs::create_dir_all(&folder)?;
         let (redis, webdis) = (free_port()?, free_port()?);
         let mut started = Self { processes: Vec::new(), folder, url: format!("http://127.0.0.1:{webdis}") };
@@ -43,7 +44,7 @@ impl Redis {
             sync,
             "--dir",
         ]);
-        server.arg(&started.folder);
+        server.arg(&*started.folder);
         started.run(server, redis)?;
         let settings = started.folder.join("webdis.json");
         let log = started.folder.join("webdis.log");
@@ -77,6 +78,5 @@ impl Drop for Redis {
             let _ = process.kill();
             let _ = process.wait();
         }
-        let _ = fs::remove_dir_all(&self.folder);
     }
 }

@@ -6,9 +6,10 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, Result, bail, ensure};
+use dayfly_test_support::ScratchPath;
 
 /// What is sent, and how the figures come back.
-pub struct Script(PathBuf);
+pub struct Script(ScratchPath);
 
 /// What `wrk` saw.
 pub struct Seen {
@@ -66,13 +67,11 @@ impl Script {
 
     /// `start`, `headers` and `body` are pieces of a Lua string in single quotes.
     fn write(definitions: &str, start: &str, headers: &str, body: &str) -> Result<Self> {
-        static SCRIPTS: AtomicU32 = AtomicU32::new(0);
-        let name = format!("dayfly-bench-{}-{}.lua", std::process::id(), SCRIPTS.fetch_add(1, Ordering::Relaxed));
         let request = format!(
             r"'{start}key-' .. math.random(0, {KEYS} - 1) .. ' HTTP/1.1\r\nhost: localhost\r\n{headers}\r\n{body}'"
         );
         let (file, text) =
-            (std::env::temp_dir().join(name), format!("{definitions}function request() return {request} end{TELL}"));
+            (ScratchPath::new("requests.lua"), format!("{definitions}function request() return {request} end{TELL}"));
         fs::write(&file, text).with_context(|| file.display().to_string())?;
         Ok(Self(file))
     }
@@ -80,7 +79,7 @@ impl Script {
     /// Has so many clients ask for so many seconds.
     pub fn run(&self, url: &str, clients: u32, seconds: u32) -> Result<Seen> {
         let mut wrk = Command::new("wrk");
-        wrk.args(["-t1", &format!("-c{clients}"), &format!("-d{seconds}s"), "-s"]).arg(&self.0).arg(url);
+        wrk.args(["-t1", &format!("-c{clients}"), &format!("-d{seconds}s"), "-s"]).arg(&*self.0).arg(url);
         let busy_before_us = busy_us()?;
         let output = wrk.output().context("wrk")?;
         let processor_us = busy_us()? - busy_before_us;
@@ -108,11 +107,4 @@ fn busy_us() -> Result<f64> {
         bail!("/proc/stat does not begin with the times of the processors");
     };
     Ok((user + nice + system + irq + softirq) * TICK_US)
-}
-
-impl Drop for Script {
-    fn drop(&mut self) {
-        // One that stays behind harms nobody.
-        let _ = fs::remove_file(&self.0);
-    }
 }

@@ -10,6 +10,7 @@ use std::thread;
 use anyhow::{Context, Result, ensure};
 use axum::Router;
 use dayfly_conformance::http::{Answer, Request};
+use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::await_that;
 use dayfly_tests::application::{self, Application, StateFolder};
 use dayfly_tests::client::Client;
@@ -192,7 +193,7 @@ fn bad_deployments_are_found_out() -> Result<()> {
 #[test]
 fn the_report_is_written_as_junit_xml_too() -> Result<()> {
     let program = Program::up(&["--replicas", "1"])?;
-    let file = env::temp_dir().join(format!("dayfly-junit-{}.xml", std::process::id()));
+    let file = ScratchPath::new("junit.xml");
     let shown = file.to_str().context("a path that is UTF-8")?;
     let output = conformance(program.url(), &["--filter", "batch", "--junit", shown])?;
     let document = fs::read_to_string(&file)?;

@@ -7,6 +7,7 @@ use std::{env, thread};
 
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::Answer;
+use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::await_that;
 use dayfly_test_support::throttle::throttle;
 use dayfly_tests::control::{control, queues};
@@ -297,7 +298,7 @@ fn when_all_are_dead_the_log_brings_everything_back() {
 fn a_folder_of_checkpoints_brings_everything_back() {
     run(|| {
         let cluster = fresh_cluster("data");
-        let folder = env::temp_dir().join(&cluster);
+        let folder = ScratchPath::new("data");
         let data = folder.to_str().context("the folder is UTF-8")?.to_owned();
         let node = Node::start(&cluster, "a", &["--data", &data])?;
         node.await_ready()?;
@@ -309,7 +310,6 @@ fn a_folder_of_checkpoints_brings_everything_back() {
         node.await_ready()?;
         ensure!(node.status()?.root == root);
         node.leave()?;
-        std::fs::remove_dir_all(&folder)?;
         Ok(())
     });
 }

@@ -8,6 +8,7 @@ use std::{env, fs, thread};
 
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::Answer;
+use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::await_that;
 use dayfly_tests::control::control;
 use dayfly_tests::node::{Node, fresh_cluster, settle};
@@ -128,7 +129,7 @@ fn lost_disk_and_newcomer() -> Result<()> {
 
 fn new_log_and_folder() -> Result<()> {
     let cluster = fresh_cluster("folder");
-    let folder = env::temp_dir().join(&cluster);
+    let folder = ScratchPath::new("data");
     let data = folder.to_str().context("the folder is UTF-8")?;
     let old = Node::start(&cluster, "old", &["--data", data])?;
     old.await_ready()?;
@@ -140,7 +141,6 @@ fn new_log_and_folder() -> Result<()> {
     let old = Node::start(&cluster, "old", &["--log", "--data", data])?;
     settle(&[&old, &newcomer], PATIENCE)?;
     let late = outlive(&cluster, [old, newcomer])?;
-    fs::remove_dir_all(&folder)?;
     ensure!(late.client()?.get(UNTOUCHED)?.value()? == 7);
     ensure!(late.client()?.get("/v1/data/gcounter/k")?.value()? == 1);
     late.leave()

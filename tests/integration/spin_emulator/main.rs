@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use dayfly_spin_emulator::{Addresses, Keeping, Settings, start};
+use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::await_that;
 use dayfly_tests::client::Client;
 use dayfly_tests::function::tokio;
@@ -157,15 +158,13 @@ fn guest() -> Vec<u8> {
 
 /// An application in a folder of its own, removed when this is dropped.
 struct Application {
-    folder: PathBuf,
+    _folder: ScratchPath,
     at: Addresses,
 }
 
 impl Application {
     fn start(keeping: Keeping) -> Result<Self> {
-        static NUMBER: AtomicU32 = AtomicU32::new(0);
-        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let folder = std::env::temp_dir().join(format!("dayfly-spin-emulator-{}-{number}", std::process::id()));
+        let folder = ScratchPath::new("application");
         fs::create_dir_all(&folder)?;
         fs::write(folder.join("guest.wasm"), guest())?;
         let manifest = "spin_manifest_version = 2\n[application]\nname = \"t\"\n\
@@ -173,14 +172,14 @@ impl Application {
                         [[trigger.http]]\nroute = \"/here/...\"\ncomponent = \"t\"\n";
         fs::write(folder.join("spin.toml"), manifest)?;
         let settings = Settings {
-            folder: folder.clone(),
+            folder: folder.to_path_buf(),
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             variables: Default::default(),
             state: None,
             compiled: None,
             keeping,
         };
-        Ok(Self { at: tokio().block_on(start(&settings))?, folder })
+        Ok(Self { at: tokio().block_on(start(&settings))?, _folder: folder })
     }
 
     /// The status of an answer.
@@ -207,12 +206,6 @@ impl Application {
 
 fn ask(at: Addresses, method: &str) -> Result<u16> {
     Ok(Client::new(&format!("http://{}", at.listening))?.send(method, "/here/x", &[], b"")?.status)
-}
-
-impl Drop for Application {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.folder);
-    }
 }
 
 /// Those of `spin up`, with instances that are kept through any test, however slow the machine is.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use dayfly_spin_emulator::Shelf;
+use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::await_that;
 use dayfly_tests::application::{Application, Platform, StateFolder};
 use dayfly_tests::client::Client;
@@ -25,24 +26,17 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(50);
 
 /// A folder that goes when it is dropped.
-struct Copied(PathBuf);
+struct Copied(ScratchPath);
 
 impl Copied {
     fn of(from: &Path) -> Result<Self> {
-        let place = Self(env::temp_dir().join(fresh_cluster("stored")));
+        let place = Self(ScratchPath::new("stored"));
         copy(from, &place.0)?;
         Ok(place)
     }
 
     fn path(&self) -> Result<&str> {
         self.0.to_str().context("the folder for temporary files is not UTF-8")
-    }
-}
-
-impl Drop for Copied {
-    fn drop(&mut self) {
-        // What stays behind disturbs nobody.
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
 

@@ -189,22 +189,9 @@ fn key_of(name: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use dayfly_test_support::ScratchPath;
+
     use super::*;
-
-    /// A folder of this test alone, removed when it is dropped.
-    struct Folder(PathBuf);
-
-    impl Folder {
-        fn new(name: &str) -> Self {
-            Self(std::env::temp_dir().join(format!("dayfly-shelf-{name}-{}", std::process::id())))
-        }
-    }
-
-    impl Drop for Folder {
-        fn drop(&mut self) {
-            let _ = fs::remove_dir_all(&self.0);
-        }
-    }
 
     fn check(shelf: &Shelf) {
         let keys = ["", ".", "..", "a/b", "%41", "A", "a", "~0", "\u{e9}", "writer-0123456789abcdef"];
@@ -233,20 +220,20 @@ mod tests {
 
     #[test]
     fn in_a_folder_values_outlive_the_platform() {
-        let folder = Folder::new("kept");
-        check(&Shelf::in_folder(&folder.0).unwrap());
+        let folder = ScratchPath::new("kept");
+        check(&Shelf::in_folder(&folder).unwrap());
         // What a kill left half-written is no key, and is removed.
-        fs::write(folder.0.join("~17"), "half").unwrap();
-        let again = Shelf::in_folder(&folder.0).unwrap();
+        fs::write(folder.join("~17"), "half").unwrap();
+        let again = Shelf::in_folder(&folder).unwrap();
         assert_eq!(again.get("A").unwrap(), Some(vec![5; 5]));
         assert_eq!(again.holding().unwrap(), Holding { keys: 9, bytes: 42 });
-        assert!(!folder.0.join("~17").exists());
+        assert!(!folder.join("~17").exists());
     }
 
     #[test]
     fn a_key_that_no_file_can_be_named_by_is_refused() {
-        let folder = Folder::new("long");
-        let shelf = Shelf::in_folder(&folder.0).unwrap();
+        let folder = ScratchPath::new("long");
+        let shelf = Shelf::in_folder(&folder).unwrap();
         shelf.set(&"k".repeat(239), Vec::new()).unwrap();
         assert_eq!(shelf.set(&"k".repeat(240), Vec::new()).unwrap_err().kind(), io::ErrorKind::InvalidInput);
     }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use dayfly_core::cell::DataType;
+use dayfly_test_support::ScratchPath;
 use serde_json::{Value, json};
 
 use super::diary::Diary;
@@ -51,7 +52,7 @@ pub enum Way {
 #[derive(Debug)]
 pub struct Archive {
     cluster: String,
-    folder: PathBuf,
+    folder: ScratchPath,
     running: Vec<Process>,
     /// How many visits were counted for certain, and how many perhaps besides.
     visits: (u64, u64),
@@ -66,7 +67,7 @@ impl Archive {
     /// One of which nothing runs and nothing is stored.
     pub fn new() -> Self {
         let cluster = fresh_cluster("archive");
-        let folder = env::temp_dir().join(format!("dayfly-{cluster}"));
+        let folder = ScratchPath::new("archive");
         Self { cluster, folder, running: Vec::new(), visits: (0, 0), overwritten: 0, seen: 0, stored: (0, 0) }
     }
 
@@ -290,7 +291,6 @@ impl Drop for Archive {
     fn drop(&mut self) {
         self.running.clear();
         // What stays behind disturbs nobody.
-        let _ = fs::remove_dir_all(&self.folder);
     }
 }
 

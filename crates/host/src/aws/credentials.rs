@@ -101,6 +101,8 @@ impl Credentials {
 
 #[cfg(test)]
 mod tests {
+    use dayfly_test_support::ScratchPath;
+
     use super::*;
 
     fn found(variables: &[(&str, &str)]) -> Result<Option<Credentials>, String> {
@@ -119,7 +121,7 @@ mod tests {
 
     #[test]
     fn the_environment_comes_first() {
-        let file = std::env::temp_dir().join(format!("dayfly-test-{}-credentials", std::process::id()));
+        let file = ScratchPath::new("credentials");
         let content = "# mine\n[default]\naws_access_key_id = D\naws_secret_access_key=d=d\n\n[ other ]\n\
                        aws_access_key_id = O\naws_secret_access_key = o\naws_session_token = t\n[half]\n\
                        aws_access_key_id = H\n";

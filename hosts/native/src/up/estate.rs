@@ -255,23 +255,11 @@ impl Vault for Heir {
 
 #[cfg(test)]
 mod tests {
+    use dayfly_test_support::ScratchPath;
+
     use std::path::Path;
 
     use super::*;
-
-    /// A folder that is removed with this value.
-    struct Folder(PathBuf);
-
-    impl Drop for Folder {
-        fn drop(&mut self) {
-            // A folder that stays behind fails no test.
-            let _ = fs::remove_dir_all(&self.0);
-        }
-    }
-
-    fn folder(name: &str) -> Folder {
-        Folder(std::env::temp_dir().join(format!("dayfly-estate-{}-{name}", std::process::id())))
-    }
 
     fn part(key: &str) -> Part {
         Part { key: key.to_owned(), chunk: vec![1, 2, 3] }
@@ -293,8 +281,8 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_left_is_inherited_and_removed_once_it_is_held_elsewhere() {
-        let folder = folder("inherited");
-        let estate = Arc::new(Estate::open(&folder.0).expect("it can be made"));
+        let folder = ScratchPath::new("inherited");
+        let estate = Arc::new(Estate::open(&folder).expect("it can be made"));
         {
             // Both live at first, so neither inherits from the other.
             let heirs = ["a-1", "a-2"].map(|name| (estate.vault(name), name));
@@ -312,17 +300,17 @@ mod tests {
         let neighbour = estate.vault("a-4");
         assert_eq!(keys(&neighbour.load().await.expect("it can be read")), [""; 0], "they are taken");
         heir.store(loaded.parts).await.expect("it can be written");
-        assert_eq!(names(&folder.0), ["a-3", "a-4", "lock"]);
+        assert_eq!(names(&folder), ["a-3", "a-4", "lock"]);
     }
 
     #[tokio::test]
     async fn what_cannot_be_read_is_named_and_outlives_its_heirs() {
-        let folder = folder("unread");
-        let estate = Arc::new(Estate::open(&folder.0).expect("it can be made"));
+        let folder = ScratchPath::new("unread");
+        let estate = Arc::new(Estate::open(&folder).expect("it can be made"));
         estate.vault("a-1").store(vec![part("x"), part("y")]).await.expect("it can be written");
-        let written = fs::read(folder.0.join("a-1/x.part")).expect("it is there");
-        fs::write(folder.0.join("a-1/x.part"), &written[..20]).expect("it can be cut");
-        let left = folder.0.join(format!("a-1~{}.0", std::process::id()));
+        let written = fs::read(folder.join("a-1/x.part")).expect("it is there");
+        fs::write(folder.join("a-1/x.part"), &written[..20]).expect("it can be cut");
+        let left = folder.join(format!("a-1~{}.0", std::process::id()));
         for _ in 0..3 {
             let heir = estate.vault("a-1");
             let loaded = heir.load().await.expect("it can be read");
@@ -338,51 +326,51 @@ mod tests {
 
     #[tokio::test]
     async fn what_others_put_there_stays_and_a_copy_is_read() {
-        let folder = folder("others");
-        let estate = Arc::new(Estate::open(&folder.0).expect("it can be made"));
+        let folder = ScratchPath::new("others");
+        let estate = Arc::new(Estate::open(&folder).expect("it can be made"));
         estate.vault("a-1").store(vec![part("x")]).await.expect("it can be written");
         for (path, text) in
             [("src/main.c", "int"), ("a-9/notes", "mine"), ("a-1.bak/x.part", "copied"), ("a-8/lock", "no number")]
         {
-            fs::create_dir_all(folder.0.join(path).parent().expect("it has one")).expect("it can be made");
-            fs::write(folder.0.join(path), text).expect("it can be written");
+            fs::create_dir_all(folder.join(path).parent().expect("it has one")).expect("it can be made");
+            fs::write(folder.join(path), text).expect("it can be written");
         }
         for name in ["lock", "x.part"] {
-            fs::copy(folder.0.join("a-1").join(name), folder.0.join("a-1.bak").join(name)).expect("it can be copied");
+            fs::copy(folder.join("a-1").join(name), folder.join("a-1.bak").join(name)).expect("it can be copied");
         }
-        let before = names(&folder.0);
+        let before = names(&folder);
         for start in 0..2 {
             let heir = estate.vault("a-1");
             assert_eq!(keys(&heir.load().await.expect("it can be read")), ["x"]);
             assert_eq!(locked(&heir.folders).staying.len(), 1 - start, "it is read once");
             heir.store(vec![part("x")]).await.expect("it can be written");
             drop(heir);
-            assert_eq!(names(&folder.0), before);
-            assert_eq!(names(&folder.0.join("a-1.bak")), ["lock", "x.part"]);
+            assert_eq!(names(&folder), before);
+            assert_eq!(names(&folder.join("a-1.bak")), ["lock", "x.part"]);
         }
-        assert_eq!(fs::read_to_string(folder.0.join("a-8/lock")).expect("it is there"), "no number");
+        assert_eq!(fs::read_to_string(folder.join("a-8/lock")).expect("it is there"), "no number");
     }
 
     #[tokio::test]
     async fn the_folder_of_one_replica_and_the_lock_of_somebody_else_are_refused() {
-        let folder = folder("kinds");
-        DirectoryVault::open(folder.0.join("n"))
+        let folder = ScratchPath::new("kinds");
+        DirectoryVault::open(folder.join("n"))
             .expect("it can be made")
             .store(vec![part("x")])
             .await
             .expect("it can be written");
-        let error = Estate::open(folder.0.join("n")).expect_err("it has one replica's parts").to_string();
+        let error = Estate::open(folder.join("n")).expect_err("it has one replica's parts").to_string();
         assert!(error.contains("dayfly node"), "{error}");
-        Estate::open(&folder.0).expect("its parent has a folder for each");
-        fs::write(folder.0.join("lock"), "my own text").expect("it can be written");
-        let error = Estate::open(&folder.0).expect_err("the file is not ours").to_string();
+        Estate::open(&folder).expect("its parent has a folder for each");
+        fs::write(folder.join("lock"), "my own text").expect("it can be written");
+        let error = Estate::open(&folder).expect_err("the file is not ours").to_string();
         assert!(error.contains("is no lock of Dayfly's"), "{error}");
     }
 
     #[test]
     fn many_start_at_once_and_none_loses_its_folder_to_another() {
-        let folder = folder("at-once");
-        let estate = Arc::new(Estate::open(&folder.0).expect("it can be made"));
+        let folder = ScratchPath::new("at-once");
+        let estate = Arc::new(Estate::open(&folder).expect("it can be made"));
         for _ in 0..50 {
             let heirs: Vec<Heir> = std::thread::scope(|scope| {
                 let estate = &estate;
@@ -398,17 +386,17 @@ mod tests {
 
     #[test]
     fn a_folder_that_cannot_be_made_or_is_in_use_is_named() {
-        let folder = folder("file");
-        fs::write(&folder.0, "").expect("it can be written");
-        let error = Estate::open(folder.0.join("x")).expect_err("there is a file").to_string();
+        let folder = ScratchPath::new("file");
+        fs::write(&folder, "").expect("it can be written");
+        let error = Estate::open(folder.join("x")).expect_err("there is a file").to_string();
         assert!(error.contains("dayfly-estate"), "{error}");
-        fs::remove_file(&folder.0).expect("it can be removed");
+        fs::remove_file(&folder).expect("it can be removed");
 
         // As an earlier version uses it, which locks subfolders alone.
-        let used = DirectoryVault::open(folder.0.join("a-1")).expect("it can be made");
-        let error = Estate::open(&folder.0).expect_err("it is in use").to_string();
+        let used = DirectoryVault::open(folder.join("a-1")).expect("it can be made");
+        let error = Estate::open(&folder).expect_err("it is in use").to_string();
         assert!(error.contains(&format!("a-1 is in use by process {}", std::process::id())), "{error}");
         drop(used);
-        Estate::open(&folder.0).expect("it is free");
+        Estate::open(&folder).expect("it is free");
     }
 }

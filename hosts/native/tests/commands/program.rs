@@ -1,5 +1,6 @@
 //! The program, run as its users run it.
 
+use dayfly_test_support::ScratchPath;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
@@ -82,23 +83,16 @@ pub fn signal(process: u32, name: &str) {
 }
 
 /// A file that is deleted with this value.
-pub struct TemporaryFile(pub PathBuf);
+pub struct TemporaryFile(pub ScratchPath);
 
 impl TemporaryFile {
     pub fn with(name: &str, content: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("dayfly-test-{}-{name}", std::process::id()));
+        let path = ScratchPath::new(name);
         std::fs::write(&path, content).expect("the folder for temporary files can be written");
         Self(path)
     }
 
     pub fn path(&self) -> &str {
         self.0.to_str().expect("UTF-8")
-    }
-}
-
-impl Drop for TemporaryFile {
-    fn drop(&mut self) {
-        // A file that stays behind fails no test.
-        let _ = std::fs::remove_file(&self.0);
     }
 }

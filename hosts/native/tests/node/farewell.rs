@@ -1,5 +1,6 @@
 //! How a node ends whose broker is away, or has just come back.
 
+use dayfly_test_support::ScratchPath;
 use serde_json::json;
 
 use super::process::{Process, fresh_cluster, line, wait_for};
@@ -56,7 +57,7 @@ fn writes_that_a_node_gives_up_are_counted_and_it_fails_unless_it_has_stored_the
     // In another cluster, where nobody remembers the first.
     let cluster = fresh_cluster("stores");
     let _cleanup = Cleanup(cluster.clone());
-    let folder = std::env::temp_dir().join(format!("dayfly-{cluster}"));
+    let folder = ScratchPath::new("data");
     let data = folder.to_str().expect("UTF-8");
     line.mend();
     let ended = behind(&line, &cluster, &["--data", data]).end("TERM");
@@ -67,7 +68,6 @@ fn writes_that_a_node_gives_up_are_counted_and_it_fails_unless_it_has_stored_the
     let value = || again.get(VISITS).json()["value"].clone();
     wait_for(|| value() == 3, || value().to_string());
     drop(again);
-    std::fs::remove_dir_all(&folder).expect("it can be removed");
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod process;
 use std::io::Read;
 use std::time::Duration;
 
+use dayfly_test_support::ScratchPath;
 use dayfly_test_support::{exposition, http};
 use serde_json::{Value, json};
 
@@ -115,7 +116,7 @@ fn a_node_whose_name_is_taken_ends_and_says_so() {
 fn a_node_that_is_kept_comes_back_with_what_came_meanwhile() {
     let cluster = fresh_cluster("kept");
     let _cleanup = Cleanup(cluster.clone());
-    let folder = std::env::temp_dir().join(format!("dayfly-{cluster}"));
+    let folder = ScratchPath::new("data");
     let data = folder.to_str().expect("UTF-8");
     let a = node(&cluster, "a", &[]);
     wait_for(|| a.get("/readyz").status == 200, || a.get("/readyz").text());
@@ -138,7 +139,6 @@ fn a_node_that_is_kept_comes_back_with_what_came_meanwhile() {
     let value = || b.get(VISITS).json()["value"].clone();
     wait_for(|| value() == 3, || value().to_string());
     drop(b);
-    std::fs::remove_dir_all(&folder).expect("it can be removed");
 }
 
 #[test]

@@ -6,24 +6,16 @@ use std::process::{Command, Output};
 use serde_json::Value;
 
 /// A folder to run the program in, removed with this value.
-struct Folder(PathBuf);
+struct Folder(tempfile::TempDir);
 
 impl Folder {
     fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("dayfly-settings-{}-{name}", std::process::id()));
-        std::fs::create_dir_all(&path).expect("the folder for temporary files can be written");
+        let path = tempfile::TempDir::with_prefix(name).expect("a temporary directory");
         Self(path)
     }
 
     fn write(&self, name: &str, content: &str) {
-        std::fs::write(self.0.join(name), content).expect("it can be written");
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        // A folder that stays behind fails no test.
-        let _ = std::fs::remove_dir_all(&self.0);
+        std::fs::write(self.0.path().join(name), content).expect("it can be written");
     }
 }
 
@@ -58,7 +50,7 @@ fn each_layer_covers_those_below() {
     let folder = Folder::new("layers");
     folder.write("dayfly.toml", "# ours\nregion = \"file\"\nzone = \"file\"\nstore-mib = 8\nlog = true\n");
     let variables = [("DAYFLY_ZONE", "variable"), ("DAYFLY_STORE_MIB", "16"), ("DAYFLY_NAME", "")];
-    let output = run(&folder.0, &variables, &["config", "--json", "--store-mib", "32"]);
+    let output = run(folder.0.path(), &variables, &["config", "--json", "--store-mib", "32"]);
     assert_eq!(told(&output, "store-mib"), (32.into(), "flag --store-mib".to_owned()));
     assert_eq!(told(&output, "zone"), ("variable".into(), "environment DAYFLY_ZONE".to_owned()));
     assert_eq!(told(&output, "region"), ("file".into(), "dayfly.toml line 2".to_owned()));
@@ -73,12 +65,12 @@ fn the_file_is_that_of_the_flag_else_of_the_variable_else_the_usual_one() {
     for name in ["dayfly.toml", "flag.toml", "variable.toml"] {
         folder.write(name, &format!("region = \"{name}\""));
     }
-    let region = |variables: &[(&str, &str)], args: &[&str]| told(&run(&folder.0, variables, args), "region").0;
+    let region = |variables: &[(&str, &str)], args: &[&str]| told(&run(folder.0.path(), variables, args), "region").0;
     let variable = [("DAYFLY_CONFIG", "variable.toml")];
     assert_eq!(region(&variable, &["config", "--json", "--config", "flag.toml"]), "flag.toml");
     assert_eq!(region(&variable, &["config", "--json"]), "variable.toml");
     assert_eq!(region(&[], &["config", "--json"]), "dayfly.toml");
-    let missing = run(&folder.0, &[], &["config", "--config", "missing.toml"]);
+    let missing = run(folder.0.path(), &[], &["config", "--config", "missing.toml"]);
     assert_eq!(missing.status.code(), Some(2));
     assert!(text(&missing.stderr).contains("cannot read missing.toml"), "{missing:?}");
 }
@@ -88,7 +80,7 @@ fn a_mistake_is_told_with_its_place() {
     let folder = Folder::new("mistakes");
     let refused = |file: &str, variables: &[(&str, &str)], args: &[&str], told: &str| {
         folder.write("dayfly.toml", file);
-        let output = run(&folder.0, variables, args);
+        let output = run(folder.0.path(), variables, args);
         assert_eq!(output.status.code(), Some(2), "{told}: {output:?}");
         assert!(text(&output.stderr).contains(told), "{told}: {output:?}");
     };
@@ -114,9 +106,12 @@ fn passwords_are_not_shown() {
     for args in
         [&["config"][..], &["config", "--json"], &["node", "--help"], &["doctor"], &["node", "--listen", "127.0.0.1:0"]]
     {
-        let output = run(&folder.0, &variables, args);
+        let output = run(folder.0.path(), &variables, args);
         let all = text(&output.stdout) + &text(&output.stderr);
         assert!(!all.contains("hunter2"), "{args:?}: {all}");
     }
-    assert_eq!(told(&run(&folder.0, &variables, &["config", "--json"]), "broker").0, "amqp://me:***@127.0.0.1:1/");
+    assert_eq!(
+        told(&run(folder.0.path(), &variables, &["config", "--json"]), "broker").0,
+        "amqp://me:***@127.0.0.1:1/"
+    );
 }

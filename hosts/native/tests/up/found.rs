@@ -15,24 +15,16 @@ use super::http::{Answer, Connection};
 use super::{VISITS, increment};
 
 /// A folder that is removed with this value.
-struct Folder(PathBuf);
+struct Folder(tempfile::TempDir);
 
 impl Folder {
     fn new(name: &str) -> Self {
-        let folder = std::env::temp_dir().join(format!("dayfly-{name}-{}", std::process::id()));
-        fs::create_dir_all(&folder).expect("it can be made");
+        let folder = tempfile::TempDir::with_prefix(name).expect("a temporary directory");
         Self(folder)
     }
 
     fn text(&self) -> &str {
-        self.0.to_str().expect("UTF-8")
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        // A folder that stays behind fails no test.
-        let _ = fs::remove_dir_all(&self.0);
+        self.0.path().to_str().expect("UTF-8")
     }
 }
 
@@ -160,7 +152,7 @@ fn what_is_stored_is_never_denied_after_a_start() {
 #[test]
 fn while_stored_state_is_loaded_everybody_is_told() {
     let folder = Folder::new("loading");
-    let left = folder.0.join("local-1");
+    let left = folder.0.path().join("local-1");
     fs::create_dir(&left).expect("it can be made");
     fs::write(left.join("lock"), "").expect("it can be written");
     make_pipe(&left.join("slow.part"));
@@ -179,7 +171,7 @@ fn while_stored_state_is_loaded_everybody_is_told() {
     page.write(format!("GET {VISITS} HTTP/1.1\r\nhost: localhost\r\naccept: text/event-stream\r\n\r\n").as_bytes());
     let mut lines = BufReader::new(page.stream).lines().map_while(Result::ok);
     assert_eq!(lines.next().as_deref(), Some("HTTP/1.1 200 OK"));
-    let folders = fs::read_dir(&folder.0).expect("it is there").filter_map(Result::ok);
+    let folders = fs::read_dir(folder.0.path()).expect("it is there").filter_map(Result::ok);
     let pipe = folders.map(|entry| entry.path().join("slow.part")).find(|path| path.exists()).expect("it is there");
     // The disk works again, though nothing comes of this file.
     let writer = File::options().write(true).open(&pipe).expect("somebody reads it");
@@ -226,7 +218,7 @@ impl Hanging {
             assert_eq!(ask(address, "POST", VISITS, &format!(r#"{{"increment":{amount}}}"#)).status, 200);
         };
         add(1);
-        let hanging = Self { place: folder.0.join("local-1"), aside: folder.0.join("aside") };
+        let hanging = Self { place: folder.0.path().join("local-1"), aside: folder.0.path().join("aside") };
         await_stored(&hanging.place);
         fs::rename(&hanging.place, &hanging.aside).expect("it is there");
         make_pipe(&hanging.place);
@@ -276,7 +268,7 @@ fn state_that_could_not_be_stored_shows_in_the_exit_code() {
     let mut cluster = Terminal::start(&["--replicas", "2", "--data", folder.text()]);
     let address = cluster.address();
     assert_eq!(ask(address, "POST", VISITS, r#"{"increment":1}"#).status, 200);
-    fs::remove_dir_all(folder.0.join("local-2")).expect("it is there");
+    fs::remove_dir_all(folder.0.path().join("local-2")).expect("it is there");
     cluster.signal("INT");
     assert_eq!(cluster.ended().code(), Some(1), "{}", cluster.said());
     let said = cluster.await_said("not all ended well");
@@ -287,7 +279,7 @@ fn state_that_could_not_be_stored_shows_in_the_exit_code() {
 fn what_was_stored_is_there_at_the_next_start_and_is_not_piled_up() {
     let folder = Folder::new("data");
     let subfolders = || {
-        let entries = fs::read_dir(&folder.0).expect("it is there");
+        let entries = fs::read_dir(folder.0.path()).expect("it is there");
         entries.filter(|entry| entry.as_ref().is_ok_and(|entry| entry.path().is_dir())).count()
     };
     for run in 0..3 {

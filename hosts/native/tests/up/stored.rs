@@ -16,18 +16,17 @@ use super::cluster::Cluster;
 use super::http::Answer;
 
 /// A folder of this test's own, that is removed with this value. Anybody may write in it.
-struct Folder(PathBuf);
+struct Folder(tempfile::TempDir);
 
 impl Folder {
     fn new(name: &str) -> Self {
-        let path = std::env::temp_dir().join(format!("dayfly-stored-{name}-{}", std::process::id()));
-        fs::create_dir_all(&path).expect("it can be made");
-        set_mode(&path, 0o777);
+        let path = tempfile::TempDir::with_prefix(name).expect("a temporary directory");
+        set_mode(path.path(), 0o777);
         Self(path)
     }
 
     fn data(&self) -> String {
-        self.0.join("data").to_str().expect("UTF-8").to_owned()
+        self.0.path().join("data").to_str().expect("UTF-8").to_owned()
     }
 
     /// The files of parts, and how long each is.
@@ -36,17 +35,10 @@ impl Folder {
             let entries = fs::read_dir(path).expect("it can be read");
             entries.map(|entry| entry.expect("it can be read").path()).collect()
         };
-        let folders = within(&self.0.join("data")).into_iter().filter(|path| path.is_dir());
+        let folders = within(&self.0.path().join("data")).into_iter().filter(|path| path.is_dir());
         let files = folders.flat_map(|folder| within(&folder));
         let parts = files.filter(|path| path.extension().is_some_and(|extension| extension == "part"));
         parts.map(|path| (fs::metadata(&path).expect("it is there").len(), path)).collect()
-    }
-}
-
-impl Drop for Folder {
-    fn drop(&mut self) {
-        // A folder that stays behind fails no test.
-        let _ = fs::remove_dir_all(&self.0);
     }
 }
 
@@ -67,7 +59,7 @@ fn bound_program(folder: &Folder) -> Command {
         return Command::new(built);
     }
     // Where it was built others may not get.
-    let copy = folder.0.join("dayfly");
+    let copy = folder.0.path().join("dayfly");
     if !copy.exists() {
         fs::copy(built, &copy).expect("it can be copied");
         set_mode(&copy, 0o755);
