@@ -10,6 +10,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
+use dayfly_host::Rng;
 use dayfly_host::storage::{BUNDLE_BYTES_MAX, Loaded, Part, Saved, Shelf, Values, WRITES_MAX};
 use proptest::prelude::*;
 
@@ -90,24 +91,8 @@ impl Component {
 #[derive(Clone)]
 struct Stored {
     values: Rc<RefCell<BTreeMap<String, Vec<u8>>>>,
-    chance: Rc<RefCell<Chance>>,
+    chance: Rc<RefCell<Rng>>,
     fails: bool,
-}
-
-struct Chance(u64);
-
-impl Chance {
-    /// splitmix64.
-    fn draw(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut bits = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        bits ^ (bits >> 31)
-    }
-
-    fn below(&mut self, bound: u64) -> u64 {
-        self.draw() % bound
-    }
 }
 
 /// Lets others have a turn.
@@ -229,7 +214,7 @@ proptest! {
     /// At any moment a new instance finds all that was acknowledged.
     #[test]
     fn nothing_that_was_acknowledged_is_ever_missing(seed in any::<u64>(), fails in any::<bool>()) {
-        let chance = Rc::new(RefCell::new(Chance(seed)));
+        let chance = Rc::new(RefCell::new(Rng::new(seed)));
         let stored = Stored { values: Rc::default(), chance: Rc::clone(&chance), fails };
         let acknowledged = Rc::new(RefCell::new(Dots::new()));
         let mut tasks: Vec<Pin<Box<dyn Future<Output = ()>>>> = Vec::new();
@@ -253,7 +238,7 @@ proptest! {
 
 #[test]
 fn a_long_life_leaves_few_values_and_little_waste() {
-    let chance = Rc::new(RefCell::new(Chance(1)));
+    let chance = Rc::new(RefCell::new(Rng::new(1)));
     let stored = Stored { values: Rc::default(), chance, fails: false };
     let shelf = Shelf::new(stored.clone(), "c", "i");
     let mut component = Component { version: 1, cut: 100, ..Component::default() };
@@ -281,7 +266,7 @@ fn a_long_life_leaves_few_values_and_little_waste() {
 
 #[test]
 fn a_small_state_is_stored_without_outdated_copies() {
-    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Chance(1))), fails: false };
+    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Rng::new(1))), fails: false };
     let shelf = Shelf::new(stored.clone(), "c", "i");
     let mut component = Component { version: 1, cut: 100, ..Component::default() };
     component.join(&(0..10).flat_map(|writer| (1..=200).map(move |seq| ((writer, seq), true))).collect());
@@ -296,7 +281,7 @@ fn a_small_state_is_stored_without_outdated_copies() {
 
 #[test]
 fn what_the_component_refuses_stays_in_the_store() {
-    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Chance(1))), fails: false };
+    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Rng::new(1))), fails: false };
     written(&Shelf::new(stored.clone(), "c", "newer"), 1);
     let shelf = Shelf::new(stored.clone(), "c", "i");
     let loaded = at_once(shelf.load()).expect("the store works");
@@ -315,7 +300,7 @@ fn written(shelf: &Shelf<Stored>, writer: u8) {
 
 #[test]
 fn stores_with_the_narrowest_bounds_take_keys_and_values_and_former_keys_are_replaced() {
-    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Chance(1))), fails: false };
+    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Rng::new(1))), fails: false };
     written(&Shelf::new(stored.clone(), "c", "earlier"), 1);
     let renamed = stored.values.borrow().iter().map(|(key, value)| (key.replace(':', "/"), value.clone())).collect();
     *stored.values.borrow_mut() = renamed;
@@ -335,7 +320,7 @@ fn stores_with_the_narrowest_bounds_take_keys_and_values_and_former_keys_are_rep
 
 #[test]
 fn what_is_of_others_in_the_same_store_is_left_alone() {
-    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Chance(1))), fails: false };
+    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Rng::new(1))), fails: false };
     let foreign = [("dayfly/c", "x"), ("dayfly/c/other/1", "x"), ("dayfly/cc/state/1", "x"), ("app", "x")];
     for (key, value) in foreign {
         stored.values.borrow_mut().insert(key.to_owned(), value.as_bytes().to_vec());
@@ -352,7 +337,7 @@ fn what_is_of_others_in_the_same_store_is_left_alone() {
 
 #[test]
 fn a_bundle_that_names_a_forgotten_writer_is_replaced() {
-    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Chance(1))), fails: false };
+    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Rng::new(1))), fails: false };
     let shelf = Shelf::new(stored.clone(), "c", "i");
     let mut component = Component { version: 1, cut: 5, ..Component::default() };
     component.join(&Dots::from([((1, 1), true), ((2, 1), true)]));
@@ -367,7 +352,7 @@ fn a_bundle_that_names_a_forgotten_writer_is_replaced() {
 
 #[test]
 fn frames_stored_by_an_earlier_version_are_loaded_and_replaced() {
-    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Chance(1))), fails: false };
+    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Rng::new(1))), fails: false };
     let (key, write) = ("dayfly:c:write:earlier-0", Dots::from([((1, 1), true)]));
     stored.values.borrow_mut().insert(key.to_owned(), encode(&write));
     let shelf = Shelf::new(stored.clone(), "c", "i");

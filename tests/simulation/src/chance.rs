@@ -1,8 +1,10 @@
-//! Chance for tests: deterministic, and independent of the library that makes a host's randomness.
+//! Named random streams for tests.
 
-/// A generator (splitmix64: Steele, Lea and Flood, 2014).
+use dayfly_host::Rng;
+
+/// One stream. Recorded seeds depend on how it derives its seed and reduces numbers to a range.
 #[derive(Clone, Debug)]
-pub struct Chance(u64);
+pub struct Chance(Rng);
 
 impl Chance {
     /// A generator whose numbers depend on the seed and on what it is for.
@@ -11,18 +13,14 @@ impl Chance {
         let hash = purpose
             .bytes()
             .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
-        let mut chance = Self(seed ^ hash);
+        let mut chance = Self(Rng::new(seed ^ hash));
         chance.number();
         chance
     }
 
     /// 64 random bits.
     pub fn number(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut bits = self.0;
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        bits ^ (bits >> 31)
+        self.0.next_u64()
     }
 
     /// A number below `bound`, which is not 0.

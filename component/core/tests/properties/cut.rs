@@ -58,7 +58,7 @@ proptest! {
         history in any_history(), from in 0..REPLICAS, fill in fill_bytes(), seed in any::<u64>(), all in any::<bool>(),
     ) {
         let execution = Execution::of(&history);
-        let mut chance = Chance(seed);
+        let mut chance = Chance::new(seed);
         let store = &execution.peers[from].store;
         let (range, only) = (range(store, &mut chance), (!all).then(|| only(&execution, &mut chance)));
         let contents = Contents::of(store);
@@ -83,7 +83,7 @@ proptest! {
         history in any_history(), from in 0..REPLICAS, to in 0..REPLICAS, fill in fill_bytes(), seed in any::<u64>(),
     ) {
         let execution = Execution::of(&history);
-        let mut chance = Chance(seed);
+        let mut chance = Chance::new(seed);
         let source = &execution.peers[from].store;
         let target = whole(&execution.peers[to].store);
         let mut expected = Store::new();
@@ -123,7 +123,7 @@ proptest! {
         expected.join(&whole(source));
         let (mut store, mut removals) = (Store::new(), DotSet::default());
         store.join(&target);
-        for piece in Chance(seed).shuffled(source.walk_down(Range::ALL, None, fill)) {
+        for piece in Chance::new(seed).shuffled(source.walk_down(Range::ALL, None, fill)) {
             prop_assert_eq!(store.join_piece(&piece.chunk, &mut removals).removed, 0);
             let now = Contents::of(&store);
             prop_assert!(before.entries.keys().all(|dot| now.entries.contains_key(dot)));
@@ -137,7 +137,7 @@ proptest! {
     fn two_sets_of_dots_make_the_whole(history in any_history(), from in 0..REPLICAS, seed in any::<u64>()) {
         let execution = Execution::of(&history);
         let source = &execution.peers[from].store;
-        let mut chance = Chance(seed);
+        let mut chance = Chance::new(seed);
         let mut halves = [DotSet::default(), DotSet::default()];
         for dot in Contents::of(source).dots() {
             halves[chance.below(2)].insert(dot);

@@ -10,19 +10,23 @@ use dayfly_core::intervals::DotSet;
 use dayfly_core::refusal::Refusal;
 use dayfly_core::store::{Range, Store, Write};
 use dayfly_core::types;
+use dayfly_host::Rng;
 
 use crate::contents::{Contents, whole};
 use crate::history::{Keyed, Part, REPLICAS, Step, Way};
 use crate::reconcile;
 
-/// A small random generator (splitmix64), for orders that proptest need not shrink.
+/// Draws orders that proptest need not shrink.
 #[derive(Clone, Debug)]
-pub struct Chance(pub u64);
+pub struct Chance(Rng);
 
 impl Chance {
+    pub fn new(seed: u64) -> Self {
+        Self(Rng::new(seed))
+    }
+
     pub fn draw(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        dayfly_core::digest::mix(self.0)
+        self.0.next_u64()
     }
 
     pub fn below(&mut self, bound: usize) -> usize {
@@ -65,7 +69,7 @@ pub const NO_LIMIT: usize = usize::MAX / 2;
 
 impl Execution {
     pub fn new() -> Self {
-        let mut chance = Chance(1);
+        let mut chance = Chance::new(1);
         let peer = |_| Peer { store: Store::new(), writer: fresh_writer(&mut chance), known: BTreeSet::new() };
         Self { peers: (0..REPLICAS).map(peer).collect(), deltas: Vec::new(), chance }
     }
@@ -127,13 +131,13 @@ impl Execution {
             }
             Way::Pieces { fill_bytes, order } => {
                 let pieces = sender.store.walk_down(Range::ALL, None, *fill_bytes);
-                for piece in Chance(*order).shuffled(pieces) {
+                for piece in Chance::new(*order).shuffled(pieces) {
                     receiver.store.join(&piece.chunk);
                 }
             }
             Way::Deltas { order } => {
                 let news: Vec<usize> = sender.known.difference(&receiver.known).copied().collect();
-                for delta in Chance(*order).shuffled(news) {
+                for delta in Chance::new(*order).shuffled(news) {
                     receiver.store.join(&self.deltas[delta]);
                 }
             }
@@ -152,7 +156,7 @@ impl Execution {
             }
             Part::Pieces { fill_bytes, keep } => {
                 let pieces = self.peers[from].store.walk_down(Range::ALL, None, *fill_bytes);
-                let mut chance = Chance(*keep);
+                let mut chance = Chance::new(*keep);
                 pieces.map(|piece| piece.chunk).filter(|_| chance.below(2) == 0).collect()
             }
             Part::Dots { keep } => vec![some_dots(&self.peers[from].store, *keep)],
@@ -171,7 +175,7 @@ impl Execution {
             chunks.push(some_dots(&peer.store, index as u64));
             chunks.extend(peer.store.walk_down(Range::ALL, None, 60).map(|piece| piece.chunk));
         }
-        let mut chance = Chance(chunks.len() as u64);
+        let mut chance = Chance::new(chunks.len() as u64);
         for _ in 0..4 {
             let mut store = Store::new();
             for _ in 0..3 {
@@ -208,7 +212,7 @@ fn fresh_writer(chance: &mut Chance) -> WriterId {
 
 /// The chunk of about half of the dots that a store has seen.
 pub fn some_dots(store: &Store, keep: u64) -> Chunk {
-    let mut chance = Chance(keep);
+    let mut chance = Chance::new(keep);
     let mut dots = DotSet::default();
     Contents::of(store).dots().filter(|_| chance.below(2) == 0).for_each(|dot| {
         dots.insert(dot);

@@ -43,7 +43,7 @@ impl Shelf {
 
 /// A writer's history that spans several blocks of dots: how long a time each dot lived.
 fn chunk_at(writer: WriterId, (low, high): (u64, u64), time: u64, chance_of: u64) -> Chunk {
-    let lived_until = |seq: u64| Chance(seq ^ chance_of).draw() % 2_000;
+    let lived_until = |seq: u64| Chance::new(seq ^ chance_of).draw() % 2_000;
     // A few entries live for a while; of most nothing is left.
     let entries = (low..=high).filter(|seq| lived_until(*seq) < 12 && time <= lived_until(*seq));
     let entries: ChunkEntries =
@@ -56,7 +56,7 @@ proptest! {
     /// What was saved at any times, each time only what had changed since, makes the state of the last time again.
     #[test]
     fn saved_parts_make_the_state_again(history in any_history(), replica in 0..REPLICAS, seed in any::<u64>()) {
-        let mut chance = Chance(seed);
+        let mut chance = Chance::new(seed);
         let mut shelf = Shelf::default();
         let mut steps: Vec<&[Step]> = vec![&history];
         while let Some(longest) = steps.last().filter(|part| part.len() > 1 && chance.below(3) > 0).copied() {
@@ -80,7 +80,7 @@ proptest! {
         spans in prop::collection::vec((0..2_u128, 1..5 * SAVE_BLOCK, prop_oneof![0..40_u64, 0..9000_u64], any::<bool>()), 1..12),
         seed in any::<u64>(),
     ) {
-        let mut chance = Chance(seed);
+        let mut chance = Chance::new(seed);
         let (mut store, mut shelf) = (Store::new(), Shelf::default());
         for (time, (writer, low, more, saved)) in spans.into_iter().enumerate() {
             store.join(&chunk_at(WriterId(writer), (low, low + more), time as u64, seed));

@@ -68,7 +68,7 @@ proptest! {
         let mut sender = Store::new();
         count(&mut sender, &before);
         let mut receiver = store_of([&crate::contents::whole(&sender)]);
-        let mut chance = Chance(after);
+        let mut chance = Chance::new(after);
         // Some count again, and what some counted in between is not told.
         let again = |chance: &mut Chance, of: usize| -> Vec<(u128, Vec<(usize, u64)>)> {
             before.iter().filter(|_| chance.below(of) > 0).map(|(id, adds)| (*id, adds[..1].to_vec())).collect()
@@ -100,7 +100,7 @@ proptest! {
     #[test]
     fn a_chunk_is_a_tally_and_the_rest(history in any_history(), order in any::<u64>()) {
         let (mut apart, mut together) = (Store::new(), Store::new());
-        for chunk in Chance(order).shuffled(Execution::of(&history).chunks()) {
+        for chunk in Chance::new(order).shuffled(Execution::of(&history).chunks()) {
             // As a combiner does it: those who are new are named in full, and told from by the heads of the others.
             let known: BTreeSet<WriterId> = together.context().map(|(writer, _)| writer).collect();
             together.join(&chunk);
@@ -115,7 +115,7 @@ proptest! {
 
 #[test]
 fn who_does_not_know_a_writer_learns_nothing() {
-    let mut chance = Chance(3);
+    let mut chance = Chance::new(3);
     let writers: Vec<(u128, Vec<(usize, u64)>)> =
         (0..50).map(|_| (7 << 96 | u128::from(chance.draw()) << 32, vec![(0, 1)])).collect();
     let mut sender = Store::new();
@@ -152,7 +152,7 @@ fn a_writer_is_not_taken_for_another_whose_id_begins_alike() {
 /// Ten thousand writers who count one thing, half of them in a round.
 #[test]
 fn a_count_takes_two_bytes() {
-    let mut chance = Chance(5);
+    let mut chance = Chance::new(5);
     let mut writers = Vec::new();
     for _ in 0..10_000 {
         let id = 7 << 96 | u128::from(chance.draw()) << 32 | u128::from(chance.draw() >> 32);
