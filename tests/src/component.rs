@@ -17,20 +17,12 @@ use crate::chance::Chance;
 use crate::life::{CoreMaker, Life, Maker, Started};
 use crate::stepped::SteppedRunner;
 
-/// Where the component is: where `DAYFLY_COMPONENT` says, else where `cargo xtask build` leaves it.
-pub fn component_file() -> PathBuf {
-    let usual = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/component/dayfly-replica.wasm");
-    std::env::var_os("DAYFLY_COMPONENT").map_or_else(usual, PathBuf::from)
-}
-
 /// The compiled component, once a process.
 pub fn runtime() -> Result<Runtime> {
     static RUNTIME: OnceLock<Result<Runtime, String>> = OnceLock::new();
     let made = RUNTIME.get_or_init(|| {
-        let file = component_file();
-        let bytes = std::fs::read(&file)
-            .map_err(|error| format!("no component at {}: {error}; run `cargo xtask build`", file.display()))?;
-        Runtime::new(&bytes, Limits { call_ms: 30_000, ..Limits::default() }).map_err(|error| error.to_string())
+        Runtime::new(dayfly_embed::COMPONENT, Limits { call_ms: 30_000, ..Limits::default() })
+            .map_err(|error| error.to_string())
     });
     made.clone().map_err(|error| anyhow!(error))
 }

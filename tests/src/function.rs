@@ -19,7 +19,6 @@ use lambda_simulator::{FreezeMode, InvocationStatus, Simulator};
 use serde_json::{Map, Value, json};
 use tokio::runtime::Runtime as Tokio;
 
-use crate::component::component_file;
 use crate::node::broker_url;
 use crate::status::Status;
 
@@ -62,7 +61,7 @@ fn component_folder(bootstrap: &Path) -> Result<PathBuf> {
         return Ok(folder.to_owned());
     }
     let make = || -> Result<PathBuf> {
-        let bytes = std::fs::read(component_file())?;
+        let bytes = dayfly_embed::COMPONENT;
         let artefact = Runtime::precompile(&bytes, Limits { instances: 2, ..Limits::default() }, Target::Host)?;
         // Tests of another component may run at the same time; those of the same write the same.
         let own = env::current_exe()?;

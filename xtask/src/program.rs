@@ -67,9 +67,10 @@ pub fn cargo_build(workspace: &Workspace, component: &Component, profile: &str) 
 }
 
 /// Those packages; the simulation, whose virtual hours take minutes in any other profile; and what shares their dependencies.
-pub const PACKAGES: [&str; 9] = [
+pub const PACKAGES: [&str; 10] = [
     "dayfly-cli",
     "dayfly-conformance",
+    "dayfly-embed",
     "dayfly-engine",
     "dayfly-experiments",
     "dayfly",

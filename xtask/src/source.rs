@@ -24,7 +24,7 @@ pub fn package(workspace: &Workspace, component: &Component) -> Result<PathBuf> 
     let mut archive = workspace.git();
     archive.args(["archive", "--format", "tar.gz", "--output"]).arg(&path);
     // Where the program's build looks for it.
-    archive.arg(format!("--prefix={NAME}/target/component/")).arg("--add-file").arg(&component.path);
+    archive.arg(format!("--prefix={NAME}/crates/embed/")).arg("--add-file").arg(&component.path);
     command::run(archive.arg(format!("--prefix={NAME}/")).arg(snapshot(workspace)?))?;
     eprintln!("xtask: {:>8} kB  {}", fs::metadata(&path)?.len().div_ceil(1000), workspace.shown(&path));
     eprintln!(

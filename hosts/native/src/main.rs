@@ -8,6 +8,7 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use dayfly_cli::{self as commands, Failure};
+use dayfly_embed::COMPONENT;
 use dayfly_experiments::{ExperimentArgs, Wrong};
 
 mod clocks;
@@ -37,9 +38,6 @@ use up::UpArgs;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// The replica component, which the program carries within it.
-static COMPONENT: &[u8] = include_bytes!(env!("DAYFLY_COMPONENT_PATH"));
 
 const AFTER_HELP: &str = "\
 Examples:

@@ -7,7 +7,6 @@ use clap::Parser;
 use dayfly_engine::contract::{Config, Frame, Receipt, Request, Verdict};
 use dayfly_engine::{Chance, Instance, Limits, Runtime, SystemWorld, World, usual_config};
 use dayfly_tests::bench::Arguments;
-use dayfly_tests::component::component_file;
 use serde_json::{Value, json};
 
 const ROUNDS: usize = 15;
@@ -17,7 +16,7 @@ const BATCH: u64 = 500;
 fn main() -> Result<()> {
     let arguments = Arguments::parse();
     let limits = Limits { instances: 1, memory_bytes: 4 << 30, ..Limits::default() };
-    let runtime = Runtime::new(&std::fs::read(component_file())?, limits)?;
+    let runtime = Runtime::new(dayfly_embed::COMPONENT, limits)?;
     let small = json!({"from": {"prefix": "k000000"}, "steps": [{"map": "/key"}]});
     let views = [
         ("none", Value::Null),

@@ -446,7 +446,7 @@ fn the_manifest_passes_on_what_it_declares_and_is_of_this_component() -> Result<
         ensure!(declared["broker"]["secret"].as_bool() == Some(true), "the broker's URL holds a password");
         ensure!(passed_on.keys().all(|name| name == "component_hash" || declared.contains_key(name)), "{passed_on:?}");
         let replica = component["dependencies"]["dayfly:replica@0.1.0"]["path"].as_str().context("a file")?;
-        let own = fs::read(dayfly_tests::component::component_file())?;
+        let own = dayfly_embed::COMPONENT;
         ensure!(fs::read(folder.join(replica))? == own, "{replica} is another component than the others run");
 
         let kubernetes = fs::read_to_string(folder.join("spinapp.yaml"))?;

@@ -40,14 +40,9 @@ fn component(text: &str) -> Vec<u8> {
     encoder.module(&module).expect("the module fits its world").encode().expect("a component")
 }
 
-/// The replica component as `cargo xtask build` or `cargo xtask component` leaves it, or as `DAYFLY_COMPONENT` says.
+/// The replica component.
 pub fn replica_component() -> Vec<u8> {
-    let path = std::env::var_os("DAYFLY_COMPONENT").map_or_else(
-        || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/component/dayfly-replica.wasm"),
-        Into::into,
-    );
-    std::fs::read(&path)
-        .unwrap_or_else(|error| panic!("no component at {}: {error}; cargo xtask build", path.display()))
+    dayfly_embed::COMPONENT.to_vec()
 }
 
 /// The usual configuration.

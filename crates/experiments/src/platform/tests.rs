@@ -16,12 +16,7 @@ const DISTANCE: Moment = Moment(750);
 fn platform(part: &str) -> PlatformModel {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
     let limits = Limits { instances: 1, ..Limits::default() };
-    let component = || {
-        let usual = || concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/component/dayfly-replica.wasm").into();
-        let path = std::env::var_os("DAYFLY_COMPONENT").unwrap_or_else(usual);
-        std::fs::read(&path).unwrap_or_else(|error| panic!("{path:?}: {error}; cargo xtask component"))
-    };
-    let runtime = RUNTIME.get_or_init(|| Runtime::new(&component(), limits).expect("it compiles"));
+    let runtime = RUNTIME.get_or_init(|| Runtime::new(dayfly_embed::COMPONENT, limits).expect("it compiles"));
     let text = format!(
         "title = 'x'\nseconds = 1000\n\
          places = [{{ region = 'eu', replicas = 2, spread_s = 4 }}, {{ region = 'us', replicas = 1, start_s = 1 }}]\n\

@@ -1,0 +1,67 @@
+//! Builds the replica component whenever its sources change. `DAYFLY_COMPONENT` names a file to
+//! embed instead.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, fs};
+
+const FILE: &str = "dayfly-replica.wasm";
+/// The inputs of the component, relative to the workspace.
+const SOURCES: [&str; 13] = [
+    "Cargo.lock",
+    "Cargo.toml",
+    "component/Cargo.toml",
+    "component/src",
+    "component/core/Cargo.toml",
+    "component/core/src",
+    "component/crypto/Cargo.toml",
+    "component/crypto/src",
+    "wit",
+    "rust-toolchain.toml",
+    "xtask/src/component.rs",
+    "xtask/src/debian.rs",
+    "xtask/src/toolchain.rs",
+];
+
+fn main() {
+    let [package, out] =
+        ["CARGO_MANIFEST_DIR", "OUT_DIR"].map(|name| PathBuf::from(env::var_os(name).expect("cargo sets it")));
+    println!("cargo:rerun-if-env-changed=DAYFLY_COMPONENT");
+    // Only the source package has this file, so that installing it needs no WebAssembly toolchain.
+    let packaged = Some(package.join(FILE)).filter(|file| file.exists());
+    let prebuilt = env::var_os("DAYFLY_COMPONENT").map(PathBuf::from).or(packaged).inspect(|file| watch(file));
+    let component = prebuilt.unwrap_or_else(|| build(&package.join("../.."), &out));
+    if let Err(error) = fs::copy(&component, out.join(FILE)) {
+        panic!("cannot read the replica component {}: {error}", component.display());
+    }
+}
+
+fn watch(path: &Path) {
+    println!("cargo:rerun-if-changed={}", path.display());
+}
+
+/// Runs `cargo xtask component`, and returns the file that it writes.
+fn build(root: &Path, out: &Path) -> PathBuf {
+    SOURCES.iter().for_each(|source| watch(&root.join(source)));
+    let mut cargo = Command::new(env::var_os("CARGO").expect("cargo sets it"));
+    // The variables of this build must not reach one for another target.
+    for name in env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+        let is_for_downloads =
+            ["CARGO_HOME", "CARGO_HTTP_", "CARGO_NET_", "CARGO_REGISTR"].iter().any(|it| name.starts_with(it));
+        if (name.starts_with("CARGO_") && !is_for_downloads) || name.starts_with("RUSTC") {
+            cargo.env_remove(name);
+        }
+    }
+    let target = target_directory(out);
+    cargo.current_dir(root).env("CARGO_TARGET_DIR", &target);
+    let built = cargo.args(["run", "--profile", "xtask", "--package", "xtask", "--", "component"]).status();
+    assert!(built.is_ok_and(|status| status.success()), "the replica component could not be built: see above");
+    target.join("component").join(FILE)
+}
+
+/// Cargo locks one directory per profile, and the nested build uses profiles of its own. So it can
+/// share the target directory, and `build`, `check` and xtask compile the component only once.
+fn target_directory(out: &Path) -> PathBuf {
+    let profile = out.ancestors().nth(3).filter(|it| it.ends_with("debug") || it.ends_with("release"));
+    profile.and_then(Path::parent).map_or_else(|| out.join("target"), Path::to_owned)
+}
