@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use dayfly_host::settings::render;
 use sha2::{Digest, Sha256};
 
 use crate::command;
@@ -98,6 +99,8 @@ impl Application {
         fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
         let values = [
             ("@COMPONENT_HASH@", hash_hex(&replica.bytes)),
+            ("@VARIABLES@", render::spin_variables()),
+            ("@BINDINGS@", render::spin_bindings()),
             ("@SPIN@", release.version.to_owned()),
             ("@VERSION@", env!("CARGO_PKG_VERSION").to_owned()),
         ];

@@ -27,6 +27,7 @@ pub mod replica;
 pub mod report;
 pub mod runtime;
 pub mod runtime_error;
+mod settings;
 mod stopwatch;
 #[cfg(feature = "compiler")]
 pub mod target;

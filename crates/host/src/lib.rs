@@ -5,6 +5,7 @@ pub mod clock;
 pub mod http;
 pub mod memory_broker;
 mod rng;
+pub mod settings;
 pub mod storage;
 
 pub use rng::Rng;

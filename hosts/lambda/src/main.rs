@@ -115,6 +115,8 @@ fn prepare() -> Result<Host, Unfit> {
     let bad = |reason: String| Unfit { kind: "Dayfly.Environment", reason };
     let logging = Logging::read(variable);
     logging::start(logging.as_ref().unwrap_or(&Logging::default()));
+    let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    dayfly_host::settings::unknown_variables(names).iter().for_each(|warning| warn!("{warning}"));
     logging.map_err(bad)?;
     if let Some(name) = LAMBDA_VARIABLES.iter().find(|name| variable(name).is_none()) {
         return Err(bad(format!("{name} is missing: Lambda and its emulators set it")));

@@ -93,7 +93,7 @@ const HEARTBEAT_S: std::ops::RangeInclusive<u16> = 5..=120;
 const WAITING_MANY: u32 = 1_000;
 
 pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
-    let values = Values::of(&args.given)?;
+    let values = crate::settings::load(&args.given)?;
     let config = replica::bounded(&values, replica::amqp_needed(&values)?);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let mut checks = match runtime.block_on(amqp::inspect_with_inboxes(&config, &args.inbox)) {

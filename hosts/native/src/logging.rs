@@ -36,4 +36,5 @@ pub fn start(values: &Values, level: LevelFilter) {
     } else {
         registry.with(fmt::layer().with_target(false).with_writer(io::stderr)).init();
     }
+    crate::settings::warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
 }

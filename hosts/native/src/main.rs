@@ -112,6 +112,10 @@ enum Command {
 
 /// Those that say no more than that all is done have the exit code 0.
 fn run(command: Command) -> anyhow::Result<ExitCode> {
+    // These two report them through their logger, which may write JSON.
+    if !matches!(command, Command::Up(_) | Command::Node(_)) {
+        settings::warnings().iter().for_each(|warning| eprintln!("dayfly: {warning}"));
+    }
     match command {
         Command::Up(args) => up::run(*args)?,
         Command::Node(args) => node::run(&args)?,
@@ -150,7 +154,7 @@ fn main() -> ExitCode {
         eprintln!("dayfly: {error:#}");
         match error.downcast_ref::<Failure>() {
             Some(failure) => ExitCode::from(failure.exit_code()),
-            None if error.is::<Wrong>() => ExitCode::from(2),
+            None if error.is::<Wrong>() || error.is::<settings::SettingError>() => ExitCode::from(2),
             None => ExitCode::FAILURE,
         }
     })

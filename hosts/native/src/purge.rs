@@ -67,7 +67,7 @@ const MANAGEMENT_MAX: Duration = Duration::from_secs(30);
 const MANAGEMENT_BYTES_MAX: u64 = 64 << 20;
 
 pub fn run(args: &PurgeArgs) -> anyhow::Result<ExitCode> {
-    let values = Values::of(&args.given)?;
+    let values = crate::settings::load(&args.given)?;
     let config = replica::amqp_needed(&values)?;
     // Before anything is looked at: a program that cannot answer is told at once.
     let reason = "this is no terminal, so nobody can be asked: give --yes to remove without asking";

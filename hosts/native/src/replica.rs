@@ -15,6 +15,7 @@ use dayfly_engine::{
     ReplicaOptions, Runtime, StartError, archive, usual_config,
 };
 use dayfly_host::http::origin::Strangers;
+use dayfly_host::settings::{ReplicaSettings, log_mib};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
@@ -24,12 +25,8 @@ use crate::settings::table::{
     COMBINE_MS, CONFIRM, DATA, FRAME_KIB, HOLD_FOLDING, IDEMPOTENCY_MIB, IDEMPOTENCY_SECONDS, INBOX_MIB, LISTEN, LOG,
     LOG_MIB, QUEUE_TYPE, REPAIR_KIB, RETENTION, SAVE_SECONDS, STORE_MIB, TOKEN_KEYS, TRIGGER_HOSTS,
 };
-use crate::settings::{Origin, Values};
+use crate::settings::{SettingError, Values};
 
-/// The least of what `--log` alone sets aside.
-const LOG_MIB_MIN: u64 = 512;
-/// How many stores a log should hold (wit/lifecycle.wit).
-const LOG_STORES: u64 = 8;
 /// For how long writes are gathered whose answers do not wait for the broker: a frame costs it and the replica as much as dozens
 /// of answers.
 const UNAWAITED_BURST_MS: u32 = 20;
@@ -38,39 +35,15 @@ const LEASE_SECONDS_MIN: f64 = 1.0;
 const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
 
 /// The component's configuration, but for what tells replicas apart.
-pub fn config(values: &Values) -> Result<Config, Failure> {
-    let mut config = usual_config(values.text(&CLUSTER));
-    // The table bounds each of them far within 32 bits.
-    config.frame_bytes = values.number(&FRAME_KIB) as u32 * 1024;
-    config.repair_bytes = values.number(&REPAIR_KIB) as u32 * 1024;
-    if config.repair_bytes < config.frame_bytes {
-        return Err(values.refuse(&REPAIR_KIB, "must be at least frame-kib: a repair brings whole frames"));
-    }
+pub fn config(values: &Values) -> Result<Config, SettingError> {
+    let mut config = Config::from(&ReplicaSettings::new(values)?);
     if confirm(values) == Confirm::Stored && values.text_given(&DATA).is_none() {
-        return Err(values.refuse(&CONFIRM, "can be `stored` only with --data"));
+        return Err(values.reject(&CONFIRM, "can be `stored` only with --data"));
     }
-    config.burst_ms = match is_prompt(values) && confirm(values) == Confirm::Local {
-        true => UNAWAITED_BURST_MS,
-        false => values.number(&BURST_MS) as u32,
-    };
-    config.combine_above = values.number(&COMBINE_ABOVE) as u32;
-    config.combine_ms = values.number(&COMBINE_MS) as u32;
-    config.store_bytes = values.number(&STORE_MIB) << 20;
-    config.log_bytes = log_mib(values) << 20;
-    if let Some(retention) = values.number_given(&RETENTION) {
-        config.retention_ms = 1_000 * retention;
+    if is_prompt(values) && confirm(values) == Confirm::Local {
+        config.burst_ms = UNAWAITED_BURST_MS;
     }
     Ok(config)
-}
-
-/// How large the log is, in MiB; 0: there is none. A size alone asks for one.
-pub fn log_mib(values: &Values) -> u64 {
-    let is_refused = values.get(&LOG).is_some_and(|(_, origin)| *origin != Origin::Default) && !values.switch(&LOG);
-    match values.number_given(&LOG_MIB).filter(|_| !is_refused) {
-        Some(mib) => mib,
-        None if values.switch(&LOG) => (LOG_STORES * values.number(&STORE_MIB)).max(LOG_MIB_MIN),
-        None => 0,
-    }
 }
 
 pub fn limits(values: &Values, instances: u32) -> Limits {
@@ -131,7 +104,7 @@ pub fn memory_only_notice(values: &Values) -> Option<&'static str> {
 /// The bucket of --data, if that names one, after a trial of it. Blocks.
 pub fn bucket(values: &Values) -> anyhow::Result<Option<Arc<dyn Objects>>> {
     let Some(url) = values.text_given(&DATA).filter(|data| Bucket::is_url(data)) else { return Ok(None) };
-    let bucket = Bucket::open(url, values.text(&CLUSTER)).map_err(|reason| values.refuse(&DATA, &reason))?;
+    let bucket = Bucket::open(url, values.text(&CLUSTER)).map_err(|reason| values.reject(&DATA, &reason))?;
     run_on_this_thread(|_| async { Ok(archive::probe(&bucket).await?) })?;
     Ok(Some(Arc::new(bucket)))
 }
@@ -189,13 +162,13 @@ fn confirm(values: &Values) -> Confirm {
 /// Whether a write waits only while others are written. Whoever says for how long writes are gathered wants
 /// few messages.
 fn is_prompt(values: &Values) -> bool {
-    matches!(values.get(&BURST_MS), Some((_, Origin::Default)))
+    !values.is_given(&BURST_MS)
 }
 
-pub fn lease(values: &Values) -> Result<Option<Duration>, Failure> {
+pub fn lease(values: &Values) -> Result<Option<Duration>, SettingError> {
     match values.seconds_given(&AWAKE_SECONDS) {
         Some(seconds) if seconds < LEASE_SECONDS_MIN => {
-            Err(values.refuse(&AWAKE_SECONDS, "must be at least 1 for replicas that are always awake"))
+            Err(values.reject(&AWAKE_SECONDS, "must be at least 1 for replicas that are always awake"))
         }
         seconds => Ok(seconds.map(Duration::from_secs_f64)),
     }

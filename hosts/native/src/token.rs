@@ -117,7 +117,7 @@ fn new_key(kind: KeyKind) -> String {
 }
 
 fn keys(given: &Given<Token>) -> Result<Option<TokenKeys>, Failure> {
-    let keys = Values::of(given)?.secret_given(&TOKEN_KEYS).map(|keys| TokenKeys::parse(keys.expose()));
+    let keys = crate::settings::load(given)?.secret_given(&TOKEN_KEYS).map(|keys| TokenKeys::parse(keys.expose()));
     keys.transpose().map_err(Failure::Usage)
 }
 

@@ -1,9 +1,8 @@
 //! The settings of the application, as Spin's variables give them (`spin.toml`).
 
-use std::str::FromStr;
-
-use dayfly_amqp::{QueueType, Secret};
+use dayfly_amqp::Secret;
 use dayfly_host::http::origin::{Strangers, host_of, is_loopback};
+use dayfly_host::settings::{Origin, ReplicaSettings, SPIN, Values, spin_variable, table};
 
 /// When a write is acknowledged. With `Both` and `Store`, no other response reveals a write before
 /// the key-value store has it either.
@@ -35,33 +34,17 @@ impl Confirm {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "those that are not explained are as in wit/lifecycle.wit")]
 pub struct Settings {
+    pub shared: ReplicaSettings,
     /// `amqp://USER:PASSWORD@HOST:PORT/VHOST`.
     pub broker: String,
     /// Certificates (PEM) of authorities to trust for `amqps://`, besides the usual ones.
     pub broker_ca: Option<String>,
     pub token_keys: Option<Secret>,
     pub cluster_keys: Option<Secret>,
-    pub cluster: String,
     pub region: String,
     pub zone: String,
     pub component_hash: String,
     pub confirm: Confirm,
-    pub retention_ms: u64,
-    /// Keeps the cluster from folding.
-    pub hold_folding: bool,
-    pub frame_bytes: u32,
-    pub repair_bytes: u32,
-    pub burst_ms: u32,
-    pub store_bytes: u64,
-    /// The window and the budget of idempotency keys.
-    pub idempotency_ms: u64,
-    pub idempotency_bytes: u64,
-    pub combine_above: u32,
-    pub combine_ms: u32,
-    pub log_bytes: u64,
-    /// How much this replica's inbox holds on the broker.
-    pub inbox_bytes: u64,
-    pub queue_type: QueueType,
     /// How long a new instance waits to be filled by peers before its first answer.
     pub fill_ms: u64,
     /// After so long without a request an instance gives up its link to the broker, since Spin is about to drop it.
@@ -78,8 +61,13 @@ pub struct Settings {
     pub aws_session_token: Option<Secret>,
 }
 
-/// Seven days: no replica may be away for longer.
-const RETENTION_MAX_S: u64 = 604_800;
+/// Set by the packaging, not by users.
+const COMPONENT_HASH: &str = "component_hash";
+
+/// The names of all variables that [`Settings::read`] may look up.
+pub fn variables() -> impl Iterator<Item = String> {
+    table::used_by(SPIN).flat_map(|setting| setting.names).copied().chain([COMPONENT_HASH]).map(spin_variable)
+}
 
 impl Settings {
     /// Reads them; `variable` gives the value of a variable, if it is set. An empty value is none.
@@ -87,53 +75,38 @@ impl Settings {
     /// # Errors
     /// Names the variable and what it must be.
     pub fn read(variable: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
-        const KIB: u64 = 1 << 10;
-        const MIB: u64 = 1 << 20;
-        let variables = Variables(variable);
-        let confirm = match variables.text("confirm").as_deref().unwrap_or("both") {
-            "both" => Confirm::Both,
-            "store" => Confirm::Store,
-            "broker" => Confirm::Broker,
-            "local" => Confirm::Local,
-            _ => return Err("the variable confirm must be one of both, store, broker, local".to_owned()),
-        };
-        let queue_type = match variables.text("queue_type") {
-            Some(word) => QueueType::of_word(&word).ok_or("the variable queue_type must be one of classic, quorum")?,
-            None => QueueType::default(),
-        };
-        let store_mib = variables.number("store_mib", 1, 1_024, 64)?;
-        let missing = "the variable broker is missing: give it as amqp://USER:PASSWORD@HOST:PORT/VHOST";
+        let values = Values::read(SPIN, |name| {
+            let name = spin_variable(name);
+            let value = variable(&name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())?;
+            Some((value, Origin::Variable(name)))
+        })?;
+        let text = |setting| values.text_given(setting).map(str::to_owned);
+        let secret = |setting| values.secret_given(setting).cloned();
+        let list = |setting| values.list_given(setting).unwrap_or_default().to_vec();
         Ok(Self {
-            broker: variables.text("broker").ok_or(missing)?,
-            broker_ca: variables.text("broker_ca"),
-            token_keys: variables.text("token_keys").map(Secret::from),
-            cluster_keys: variables.text("cluster_keys").map(Secret::from),
-            cluster: variables.text("cluster").unwrap_or_else(|| "local".to_owned()),
-            region: variables.text("region").unwrap_or_default(),
-            zone: variables.text("zone").unwrap_or_default(),
-            component_hash: variables.text("component_hash").unwrap_or_default(),
-            confirm,
-            retention_ms: variables.number("retention", 1, RETENTION_MAX_S, 7_200)? * 1_000,
-            hold_folding: variables.switch("hold_folding")?,
-            frame_bytes: variables.small("frame_kib", 4, 1_024, 64, KIB)?,
-            repair_bytes: variables.small("repair_kib", 4, 16_384, 256, KIB)?,
-            burst_ms: variables.small("burst_ms", 0, 1_000, 5, 1)?,
-            store_bytes: store_mib * MIB,
-            idempotency_ms: variables.number("idempotency_seconds", 60, RETENTION_MAX_S, 86_400)? * 1_000,
-            idempotency_bytes: variables.number("idempotency_mib", 1, 1_024, store_mib)? * MIB,
-            combine_above: variables.small("combine_above", 0, 1_000_000, 32, 1)?,
-            combine_ms: variables.small("combine_ms", 1, 60_000, 100, 1)?,
-            log_bytes: variables.number("log_mib", 0, 1_048_576, 0)? * MIB,
-            inbox_bytes: variables.number("inbox_mib", 1, 1_024, 16)? * MIB,
-            queue_type,
-            fill_ms: variables.number("fill_ms", 0, 60_000, 1_000)?,
-            idle_ms: variables.number("idle_ms", 50, 3_600_000, 800)?,
-            allow_origin: variables.list("allow_origin"),
-            allow_host: variables.list("allow_host"),
-            trigger_hosts: variables.text("trigger_hosts"),
-            aws_access_key_id: variables.text("aws_access_key_id"),
-            aws_secret_access_key: variables.text("aws_secret_access_key").map(Secret::from),
-            aws_session_token: variables.text("aws_session_token").map(Secret::from),
+            shared: ReplicaSettings::new(&values)?,
+            broker: values.required_text(&table::BROKER)?.to_owned(),
+            broker_ca: text(&table::BROKER_CA),
+            token_keys: secret(&table::TOKEN_KEYS),
+            cluster_keys: secret(&table::CLUSTER_KEYS),
+            region: values.text(&table::REGION).to_owned(),
+            zone: values.text(&table::ZONE).to_owned(),
+            component_hash: variable(COMPONENT_HASH).unwrap_or_default(),
+            confirm: match values.text(&table::CONFIRM) {
+                "stored" | "both" => Confirm::Both,
+                "store" => Confirm::Store,
+                "broker" => Confirm::Broker,
+                "local" => Confirm::Local,
+                other => unreachable!("the table has no choice {other}"),
+            },
+            fill_ms: values.fill_ms(),
+            idle_ms: values.number(&table::IDLE_MS),
+            allow_origin: list(&table::ALLOW_ORIGIN),
+            allow_host: list(&table::ALLOW_HOST),
+            trigger_hosts: values.list_given(&table::TRIGGER_HOSTS).map(|hosts| hosts.join(",")),
+            aws_access_key_id: text(&table::AWS_ACCESS_KEY_ID),
+            aws_secret_access_key: secret(&table::AWS_SECRET_ACCESS_KEY),
+            aws_session_token: secret(&table::AWS_SESSION_TOKEN),
         })
     }
 
@@ -152,38 +125,6 @@ impl Settings {
     }
 }
 
-struct Variables<F>(F);
-
-impl<F: Fn(&str) -> Option<String>> Variables<F> {
-    fn text(&self, name: &str) -> Option<String> {
-        (self.0)(name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
-    }
-
-    /// Words with commas between them.
-    fn list(&self, name: &str) -> Vec<String> {
-        let text = self.text(name).unwrap_or_default();
-        text.split(',').map(str::trim).filter(|word| !word.is_empty()).map(str::to_owned).collect()
-    }
-
-    /// Off, unless it is set.
-    fn switch(&self, name: &str) -> Result<bool, String> {
-        self.text(name)
-            .map_or(Ok(false), |text| text.parse().map_err(|_| format!("the variable {name} must be true or false")))
-    }
-
-    fn number(&self, name: &str, min: u64, max: u64, usual: u64) -> Result<u64, String> {
-        let Some(text) = self.text(name) else { return Ok(usual) };
-        let number = u64::from_str(&text).ok().filter(|number| (min..=max).contains(number));
-        number.ok_or_else(|| format!("the variable {name} must be a number from {min} to {max}"))
-    }
-
-    /// A number that fits 32 bits, in this unit.
-    fn small(&self, name: &str, min: u64, max: u64, usual: u64, unit: u64) -> Result<u32, String> {
-        let number = self.number(name, min, max, usual)? * unit;
-        Ok(u32::try_from(number).expect("the bound is within it"))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -195,11 +136,14 @@ mod tests {
     #[test]
     fn only_the_broker_has_to_be_given() {
         let settings = read(&[("broker", "amqp://h")]).expect("the usual settings");
-        assert_eq!((settings.cluster.as_str(), settings.confirm), ("local", Confirm::Both));
-        assert_eq!((settings.frame_bytes, settings.retention_ms, settings.log_bytes), (65_536, 7_200_000, 0));
+        assert_eq!((settings.shared.cluster.as_str(), settings.confirm), ("local", Confirm::Both));
+        assert_eq!(
+            (settings.shared.frame_bytes, settings.shared.retention_ms, settings.shared.log_bytes),
+            (65_536, 7_200_000, 0)
+        );
         let given = [("broker", " amqp://h "), ("confirm", "store"), ("repair_kib", "16384"), ("zone", "")];
         let settings = read(&given).expect("settings");
-        assert_eq!((settings.broker.as_str(), settings.repair_bytes), ("amqp://h", 16 << 20));
+        assert_eq!((settings.broker.as_str(), settings.shared.repair_bytes), ("amqp://h", 16 << 20));
     }
 
     #[test]

@@ -1,13 +1,17 @@
 //! The manifest's defaults are those of the guest: who leaves a variable away gets what its comment says.
 
+use dayfly_host::settings::render;
 use dayfly_spin::settings::Settings;
 
 /// What is packaged, with placeholders in places that do not matter here.
-const MANIFEST: &str = include_str!("../templates/spin.toml");
+fn manifest() -> toml::Table {
+    let text = include_str!("../templates/spin.toml").replace("@VARIABLES@", &render::spin_variables());
+    text.replace("@BINDINGS@", &render::spin_bindings()).parse().expect("the manifest is TOML")
+}
 
 #[test]
 fn each_default_of_the_manifest_is_the_usual_value() {
-    let manifest: toml::Table = MANIFEST.parse().expect("the template is TOML");
+    let manifest = manifest();
     let variables = manifest["variables"].as_table().expect("a table");
     let broker = |name: &str| (name == "broker").then(|| "amqp://broker".to_owned());
     let usual = Settings::read(broker).expect("only the broker has to be given");
@@ -22,7 +26,7 @@ fn each_default_of_the_manifest_is_the_usual_value() {
 
 #[test]
 fn every_variable_of_the_guest_is_in_the_manifest() {
-    let manifest: toml::Table = MANIFEST.parse().expect("the template is TOML");
+    let manifest = manifest();
     let passed_on = manifest["component"]["dayfly"]["variables"].as_table().expect("a table");
     // Asked one after the other, until the last is answered.
     let asked = std::cell::RefCell::new(Vec::new());

@@ -2,9 +2,9 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use dayfly_crypto::{ClusterKeys, TokenKeys};
-use dayfly_engine::Secret;
+use dayfly_amqp::Secret;
 
+/// The type and bounds of a setting.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Kind {
     /// A name of `a-z`, `0-9`, `-`, `_`, `.`, of 1 to so many characters.
@@ -21,20 +21,26 @@ pub enum Kind {
     Text(usize),
     /// A broker's URL; may hold a password.
     BrokerUrl,
-    /// Secrets, separated by commas; in the file, a list.
-    TokenKeys,
-    ClusterKeys,
+    /// Text that is never printed; in the file it may be a list.
+    Secret,
+    /// Any entries, separated by commas. Empty ones are ignored.
+    List,
+    /// A path or URL.
     Path,
+    /// A socket address.
     Address,
     /// A whole number from a range, both ends included.
     Number(u64, u64),
     /// A number of seconds from a range, both ends included; fractions allowed.
     Seconds(f64, f64),
+    /// One of these words.
     Choice(&'static [&'static str]),
     /// On or off; as a flag it needs no value.
     Switch,
 }
 
+/// A parsed value.
+#[allow(missing_docs, reason = "as in `Kind`")]
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     Text(String),
@@ -47,6 +53,7 @@ pub enum Value {
 }
 
 impl Kind {
+    /// Parses a value. The error is [`Self::bound`].
     pub fn read(self, text: &str) -> Result<Value, String> {
         let value = match self {
             Self::Name(max) => is_name(text, max).then(|| Value::Text(text.to_owned())),
@@ -59,8 +66,10 @@ impl Kind {
                 let rest = text.strip_prefix("amqp://").or_else(|| text.strip_prefix("amqps://"));
                 rest.is_some_and(|rest| !rest.is_empty()).then(|| Value::Text(text.to_owned()))
             }
-            Self::TokenKeys => return TokenKeys::parse(text).map(|_| Value::Secret(text.to_owned().into())),
-            Self::ClusterKeys => return ClusterKeys::parse(text).map(|_| Value::Secret(text.to_owned().into())),
+            Self::Secret => Some(Value::Secret(text.to_owned().into())),
+            Self::List => Some(Value::List(
+                text.split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect(),
+            )),
             Self::Path => (!text.is_empty()).then(|| Value::Text(text.to_owned())),
             Self::Address => address(text).map(Value::Address),
             Self::Number(min, max) => {
@@ -79,6 +88,7 @@ impl Kind {
         value.ok_or_else(|| self.bound())
     }
 
+    /// Describes the valid values, as in "must be true or false".
     pub fn bound(self) -> String {
         let letters = "of a-z, 0-9, '-', '_', '.'";
         match self {
@@ -93,7 +103,7 @@ impl Kind {
             }
             Self::Text(max) => format!("must be at most {max} bytes"),
             Self::BrokerUrl => "must be amqp://USER:PASSWORD@HOST:PORT/VHOST, or amqps:// for TLS".to_owned(),
-            Self::TokenKeys | Self::ClusterKeys => "must be keys as `dayfly token key` makes them".to_owned(),
+            Self::Secret | Self::List => "must be a string or a list of strings".to_owned(),
             Self::Path => "must be a path".to_owned(),
             Self::Address => "must be ADDRESS:PORT, such as 127.0.0.1:8080 or localhost:8080".to_owned(),
             Self::Number(min, max) => format!("must be a number from {min} to {max}"),
@@ -126,12 +136,14 @@ fn address(text: &str) -> Option<SocketAddr> {
     port.map_or_else(|| text.parse().ok(), |port| Some((Ipv4Addr::LOCALHOST, port.ok()?).into()))
 }
 
+/// Whether this is valid for [`Kind::Name`].
 pub fn is_name(text: &str, max: usize) -> bool {
     (1..=max).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-_.".contains(&b))
 }
 
 impl Value {
+    /// Converts it to JSON, with secrets masked.
     pub fn to_json(&self) -> serde_json::Value {
         match self {
             Self::Text(text) => text.as_str().into(),

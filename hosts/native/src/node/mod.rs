@@ -82,7 +82,7 @@ const HTTP_THREADS_MAX: usize = 4;
 const INSTANCES: u32 = 2;
 
 pub fn run(args: &NodeArgs) -> Result<()> {
-    let values = Values::of(&args.given)?;
+    let values = crate::settings::load(&args.given)?;
     replica::amqp_needed(&values)?;
     let config = replica::config(&values)?;
     let lease = replica::lease(&values)?;

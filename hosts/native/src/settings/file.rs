@@ -3,22 +3,16 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use dayfly_cli::Failure;
+use dayfly_host::settings::{Kind, NATIVE, Origin, SettingError, closest, table};
 use toml::de::{DeTable, DeValue};
 
-use super::kind::Kind;
-use super::table::{self, Setting};
-use super::values::Origin;
-
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// How alike a known key must be to an unknown one to be suggested, from 0 to 1.
-const LIKENESS_MIN: f64 = 0.75;
 
 /// What a file says, by key: the value as a flag would be given it, and the line.
 pub type Entries = BTreeMap<&'static str, (String, Origin)>;
 
-pub fn read(path: &Path) -> Result<Entries, Failure> {
-    let unreadable = |reason: String| Failure::Usage(format!("cannot read {}: {reason}", path.display()));
+pub fn read(path: &Path) -> Result<Entries, SettingError> {
+    let unreadable = |reason: String| SettingError(format!("cannot read {}: {reason}", path.display()));
     let length = std::fs::metadata(path).map_err(|error| unreadable(error.to_string()))?.len();
     if length > FILE_BYTES_MAX {
         return Err(unreadable(format!("it has more than {FILE_BYTES_MAX} bytes")));
@@ -31,16 +25,18 @@ pub fn read(path: &Path) -> Result<Entries, Failure> {
     parse(path, &text)
 }
 
-fn parse(path: &Path, text: &str) -> Result<Entries, Failure> {
+fn parse(path: &Path, text: &str) -> Result<Entries, SettingError> {
     let line_of = |at: usize| 1 + text[..at.min(text.len())].matches('\n').count();
-    let wrong = |line: usize, what: &str| Failure::Usage(format!("{} line {line}: {what}", path.display()));
+    let wrong = |line: usize, what: &str| SettingError(format!("{} line {line}: {what}", path.display()));
     let whole = DeTable::parse(text)
         .map_err(|error| wrong(error.span().map_or(1, |span| line_of(span.start)), error.message()))?;
     let mut values = BTreeMap::new();
     for (key, value) in whole.get_ref() {
         let line = line_of(key.span().start);
         let name = key.get_ref().as_ref();
-        let setting = table::find(name).ok_or_else(|| wrong(line, &unknown(name)))?;
+        let setting = table::used_by(NATIVE)
+            .find(|setting| setting.names.contains(&name))
+            .ok_or_else(|| wrong(line, &unknown(name)))?;
         let value = as_flag(setting.kind, value.get_ref()).ok_or_else(|| {
             let given = match (setting.kind, value.get_ref()) {
                 (Kind::Number(..), DeValue::Float(_)) => "a fraction: it takes whole numbers",
@@ -48,7 +44,9 @@ fn parse(path: &Path, text: &str) -> Result<Entries, Failure> {
             };
             wrong(line, &format!("{name} {}, not {given}", setting.kind.bound()))
         })?;
-        values.insert(setting.key, (value, Origin::File(PathBuf::from(path), line)));
+        if let Some((_, other)) = values.insert(setting.key, (value, Origin::File(PathBuf::from(path), line))) {
+            return Err(wrong(line, &format!("{name} is also set under another name, in {other}")));
+        }
     }
     Ok(values)
 }
@@ -62,10 +60,7 @@ fn as_flag(kind: Kind, value: &DeValue<'_>) -> Option<String> {
         (Kind::Seconds(..), DeValue::Float(number)) => Some(number.as_str().to_owned()),
         (Kind::Switch, DeValue::Boolean(on)) => Some(on.to_string()),
         (Kind::Number(..) | Kind::Seconds(..) | Kind::Switch, _) => None,
-        (
-            Kind::Names(_) | Kind::Hosts | Kind::Authorities | Kind::Origins | Kind::TokenKeys | Kind::ClusterKeys,
-            DeValue::Array(list),
-        ) => {
+        (Kind::Names(_) | Kind::Hosts | Kind::Authorities | Kind::Origins | Kind::Secret, DeValue::Array(list)) => {
             let names: Option<Vec<&str>> = list.iter().map(|item| item.get_ref().as_str()).collect();
             Some(names?.join(","))
         }
@@ -85,17 +80,10 @@ fn article(value: &DeValue<'_>) -> &'static str {
 }
 
 fn unknown(key: &str) -> String {
-    let likeness = |setting: &&&Setting| strsim::jaro_winkler(key, setting.key);
-    let alike = table::ALL
-        .iter()
-        .max_by(|a, b| likeness(a).total_cmp(&likeness(b)))
-        .filter(|setting| likeness(setting) >= LIKENESS_MIN);
-    match alike {
-        Some(setting) => format!("there is no setting `{key}`; did you mean `{}`?", setting.key),
-        None => {
-            let keys: Vec<&str> = table::ALL.iter().map(|setting| setting.key).collect();
-            format!("there is no setting `{key}`; there are {}", keys.join(", "))
-        }
+    let names: Vec<&str> = table::used_by(NATIVE).flat_map(|setting| setting.names).copied().collect();
+    match closest(key, names.iter().copied()) {
+        Some(name) => format!("there is no setting `{key}`; did you mean `{name}`?"),
+        None => format!("there is no setting `{key}`; there are {}", names.join(", ")),
     }
 }
 

@@ -1,15 +1,12 @@
 //! What flags and variables say, as clap finds it.
 
 use std::marker::PhantomData;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use dayfly_host::settings::{Kind, NATIVE, Origin, Setting, environment_variable, table};
 
 use super::file::Entries;
-use super::kind::Kind;
-use super::table::{self, Default, Setting};
-use super::values::Origin;
 
 /// Whose settings a command takes. Each command is a type, so that its arguments are of a type of their own.
 pub trait Scope: Clone + std::fmt::Debug + Send + Sync + 'static {
@@ -17,7 +14,7 @@ pub trait Scope: Clone + std::fmt::Debug + Send + Sync + 'static {
     const COMMAND: Option<&'static str>;
 
     fn has(setting: &Setting) -> bool {
-        Self::COMMAND.is_none_or(|command| setting.users.contains(&command))
+        setting.is_used_by(Self::COMMAND.unwrap_or(NATIVE))
     }
 }
 
@@ -37,35 +34,47 @@ scopes! { Up: Some("up"), Node: Some("node"), Doctor: Some("doctor"), Purge: Som
 #[derive(Clone, Debug)]
 pub struct Given<S> {
     pub values: Entries,
-    /// The file that was named, and by what.
-    pub file: Option<(PathBuf, Origin)>,
+    /// The file that was named.
+    file: Option<PathBuf>,
     scope: PhantomData<S>,
 }
 
 const FILE_FLAG: &str = "config";
-const FILE_VARIABLE: &str = "DAYFLY_CONFIG";
+const DEFAULT_FILE: &str = "dayfly.toml";
+
+impl<S> Given<S> {
+    /// The settings file to read.
+    pub fn file(&self) -> Option<&Path> {
+        self.file.as_deref().or_else(|| Some(Path::new(DEFAULT_FILE)).filter(|path| path.exists()))
+    }
+}
+
+/// Looks for a flag, then for a variable of any of these names. An empty variable counts as unset.
+fn lookup(matches: &ArgMatches, key: &'static str, names: &[&str]) -> Result<Option<(String, Origin)>, clap::Error> {
+    if let Some(text) = matches.get_one::<String>(key) {
+        return Ok(Some((text.clone(), Origin::Flag(key))));
+    }
+    for variable in names.iter().map(|name| environment_variable(name)) {
+        if let Some(value) = std::env::var_os(&variable).filter(|value| !value.is_empty()) {
+            let invalid = |_| clap::Error::raw(clap::error::ErrorKind::InvalidUtf8, format!("{variable} is not UTF-8"));
+            return Ok(Some((value.into_string().map_err(invalid)?, Origin::Environment(variable))));
+        }
+    }
+    Ok(None)
+}
 
 fn argument(setting: &'static Setting) -> Arg {
-    let default = match setting.default {
-        Default::Is("") => "none",
-        Default::Is(text) | Default::Told(text) => text,
-    };
+    let default = setting.default.text();
     let short = (setting.key == table::REPLICAS_NUMBER.key).then_some('n');
     let argument = Arg::new(setting.key)
-        .long(setting.key)
+        .long(setting.names[0])
+        .visible_aliases(&setting.names[1..])
         .short(short)
         .value_name(setting.value_name)
-        .env(setting.variable())
-        // Told once, below, instead of forty times; and a broker's URL may hold a password.
-        .hide_env(true)
         .help(first_sentence(setting.help))
-        .long_help(format!("{} [default: {default}]", setting.help))
+        .long_help(format!("{} [default: {default}]", setting.long_help()))
         .help_heading(setting.heading)
         .action(ArgAction::Set);
-    let argument = match setting.alias {
-        Some(alias) => argument.visible_alias(alias),
-        None => argument,
-    };
     match setting.kind {
         Kind::Switch => argument.num_args(0..=1).require_equals(true).default_missing_value("true"),
         _ => argument,
@@ -83,8 +92,6 @@ impl<S: Scope> Args for Given<S> {
         let file = Arg::new(FILE_FLAG)
             .long(FILE_FLAG)
             .value_name("FILE")
-            .env(FILE_VARIABLE)
-            .hide_env(true)
             .help("A TOML file of settings [default: ./dayfly.toml if there is one]")
             .long_help(
                 "A TOML file of settings, each named as its flag is [default: DAYFLY_CONFIG, else ./dayfly.toml if \
@@ -106,26 +113,12 @@ impl<S: Scope> Args for Given<S> {
 
 impl<S: Scope> FromArgMatches for Given<S> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let given = |key: &'static str, variable: String| {
-            let text = matches.try_get_one::<String>(key).ok()??;
-            let origin = match matches.value_source(key)? {
-                ValueSource::CommandLine => Origin::Flag(key),
-                // Whoever empties a variable wants to be rid of it.
-                ValueSource::EnvVariable if text.is_empty() => return None,
-                ValueSource::EnvVariable => Origin::Environment(variable),
-                _ => return None,
-            };
-            Some((text.clone(), origin))
-        };
-        let values = table::ALL
-            .iter()
-            .filter(|setting| S::has(setting))
-            .filter_map(|setting| given(setting.key, setting.variable()).map(|value| (setting.key, value)));
-        Ok(Self {
-            values: values.collect(),
-            file: given(FILE_FLAG, FILE_VARIABLE.to_owned()).map(|(path, origin)| (path.into(), origin)),
-            scope: PhantomData,
-        })
+        let mut values = Entries::new();
+        for setting in table::ALL.iter().filter(|setting| S::has(setting)) {
+            values.extend(lookup(matches, setting.key, setting.names)?.map(|value| (setting.key, value)));
+        }
+        let file = lookup(matches, FILE_FLAG, &[FILE_FLAG])?.map(|(path, _)| path.into());
+        Ok(Self { values, file, scope: PhantomData })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

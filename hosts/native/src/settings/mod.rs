@@ -1,21 +1,15 @@
-//! The settings of `up`, `node`, `doctor` and `purge`: flags over environment over a file over defaults.
-//!
-//! `table` is the only place that knows a setting: its flag, its variable (`DAYFLY_` and the flag's
-//! name in capitals), its key in the file, its bounds, its default and its help all come from one entry there. `kind`
-//! reads values, `file` reads the file, `given` takes what clap has found, `values` puts the layers together and
-//! remembers where each value came from, and `show` prints them (`dayfly config`).
+//! The sources of the native host's settings: flags, then the environment, then a file.
+//! [`dayfly_host::settings`] declares and parses the settings.
 
 mod file;
 mod given;
-mod kind;
+mod layers;
 mod show;
-pub mod table;
-mod values;
 
 pub use dayfly_engine::amqp::masked;
+pub use dayfly_host::settings::{SettingError, Values, is_name, table};
 pub use given::{Doctor, Given, Node, Purge, Token, Up};
-pub use kind::is_name;
-pub use show::{ConfigArgs, config};
 #[cfg(test)]
-pub use values::tests;
-pub use values::{Origin, Values};
+pub use layers::tests;
+pub use layers::{load, warnings};
+pub use show::{ConfigArgs, config};

@@ -4,12 +4,11 @@ use std::io::{self, Write};
 
 use clap::Args;
 use dayfly_cli::{Table, text};
+use dayfly_host::settings::{Default, NATIVE, environment_variable, table};
 use serde_json::json;
 
 use super::given::{Any, Given};
 use super::masked;
-use super::table::{self, Default};
-use super::values::Values;
 
 const HELP: &str = "\
 A flag counts before an environment variable, a variable before the file, the file before the default. The file is that
@@ -18,7 +17,7 @@ of --config, else of DAYFLY_CONFIG, else ./dayfly.toml if it exists. It holds on
   broker = \"amqp://me:secret@broker.example/\"
   region = \"eu\"
   store-mib = 128
-  log = true
+  broker-log = true
 
 Passwords and keys are not shown. All flags of `up` and `node` may be given, to see what they would come to.
 
@@ -44,11 +43,10 @@ pub struct ConfigArgs {
 }
 
 pub fn config(args: &ConfigArgs) -> anyhow::Result<()> {
-    let values = Values::of(&args.given)?;
+    let values = crate::settings::load(&args.given)?;
     let mut out = io::stdout().lock();
     if args.json {
-        let settings: Vec<_> = table::ALL
-            .iter()
+        let settings: Vec<_> = table::used_by(NATIVE)
             .map(|setting| {
                 let found = values.get(setting);
                 let value = found.map_or(serde_json::Value::Null, |(value, _)| match value.to_json() {
@@ -59,22 +57,22 @@ pub fn config(args: &ConfigArgs) -> anyhow::Result<()> {
                     "key": setting.key,
                     "value": value,
                     "origin": found.map_or_else(|| "default".to_owned(), |(_, origin)| origin.to_string()),
-                    "variable": setting.variable(),
-                    "used_by": setting.users,
+                    "variable": environment_variable(setting.key),
+                    "used_by": setting.commands(),
                 })
             })
             .collect();
-        let file = values.file.as_ref().map(|path| path.display().to_string());
+        let file = args.given.file().map(|path| path.display().to_string());
         return Ok(writeln!(out, "{}", json!({ "file": file, "settings": settings }))?);
     }
     let mut rows = Table::titled(["SETTING", "VALUE", "FROM", "USED BY"]);
-    for setting in table::ALL {
+    for setting in table::used_by(NATIVE) {
         let (value, origin) = match (values.get(setting), setting.default) {
             (Some((value, origin)), _) => (text::printable(&masked(&value.to_string())), origin.to_string()),
-            (None, Default::Told(told)) => (format!("({told})"), "default".to_owned()),
+            (None, Default::Described(told)) => (format!("({told})"), "default".to_owned()),
             (None, Default::Is(_)) => unreachable!("what has a default has a value"),
         };
-        rows.push([setting.key.to_owned(), value, text::printable(&origin), setting.users.join(", ")]);
+        rows.push([setting.names[0].to_owned(), value, text::printable(&origin), setting.commands().join(", ")]);
     }
     Ok(write!(out, "{rows}")?)
 }

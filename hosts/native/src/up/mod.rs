@@ -101,7 +101,7 @@ pub struct UpArgs {
 const TELL_EVERY: Duration = Duration::from_secs(5);
 
 pub fn run(args: UpArgs) -> Result<()> {
-    let values = Values::of(&args.given)?;
+    let values = crate::settings::load(&args.given)?;
     logging::start(&values, LevelFilter::WARN);
     let seed = values.number_given(&SEED).unwrap_or_else(|| SystemWorld.random_u64() >> 32);
     let plan = Plan::of(&values, seed)?;

@@ -4,15 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use dayfly_cli::Failure;
 use dayfly_engine::{Lease, Limits, ReplicaOptions, SystemWorld, World};
 
 use crate::replica::{self, Brokerage};
-use crate::settings::Values;
 use crate::settings::table::{
     AWAKE_SECONDS, CONCURRENCY, EPHEMERAL, IDLE, MAX_REPLICAS, MEAN_LIFE, QUEUE, REGIONS, RENEW, REPLICAS_NUMBER,
     RETENTION, WAKE_WITHIN,
 };
+use crate::settings::{SettingError, Values};
 
 use super::estate::Estate;
 use super::keeper::Policy;
@@ -50,7 +49,7 @@ impl Plan {
         let max = values.number_given(&MAX_REPLICAS).map(|max| max as usize).filter(|_| ephemeral);
         let replicas_max = match max {
             Some(max) if max < replicas => {
-                return Err(values.refuse(&MAX_REPLICAS, &format!("must be at least replicas, {replicas}")).into());
+                return Err(values.reject(&MAX_REPLICAS, &format!("must be at least replicas, {replicas}")).into());
             }
             Some(max) => max,
             None if ephemeral => 2 * replicas,
@@ -63,7 +62,7 @@ impl Plan {
             let awake_ms = (values.seconds_given(&AWAKE_SECONDS).unwrap_or(EPHEMERAL_AWAKE_S) * 1_000.0) as u64;
             if config.retention_ms <= awake_ms + idle.as_millis() as u64 {
                 let must = "must be longer than awake-seconds and idle together, or the living would be forgotten";
-                return Err(values.refuse(&RETENTION, must).into());
+                return Err(values.reject(&RETENTION, must).into());
             }
             Lease::Invoked { awake_ms, quiet_ms: Some(QUIET_MS.min(awake_ms)) }
         } else {
@@ -106,14 +105,14 @@ fn name_mark() -> String {
     format!("{:06x}-", SystemWorld.random_u64() >> 40)
 }
 
-fn regions(values: &Values, replicas: usize) -> Result<Vec<Region>, Failure> {
+fn regions(values: &Values, replicas: usize) -> Result<Vec<Region>, SettingError> {
     let names = values.list(&REGIONS);
     if let Some(twice) = names.iter().enumerate().find(|(index, name)| names[..*index].contains(name)) {
-        return Err(values.refuse(&REGIONS, &format!("must not name {} twice", twice.1)));
+        return Err(values.reject(&REGIONS, &format!("must not name {} twice", twice.1)));
     }
     if names.len() > replicas {
         return Err(
-            values.refuse(&REPLICAS_NUMBER, &format!("must be at least {}, the number of regions", names.len()))
+            values.reject(&REPLICAS_NUMBER, &format!("must be at least {}, the number of regions", names.len()))
         );
     }
     let (each, left_over) = (replicas / names.len(), replicas % names.len());

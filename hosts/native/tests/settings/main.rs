@@ -100,6 +100,22 @@ fn a_mistake_is_told_with_its_place() {
 }
 
 #[test]
+fn the_source_takes_precedence_over_the_spelling() {
+    let folder = Folder::new("aliases");
+    folder.write("dayfly.toml", "request-backlog = 1\nfreeze-on-exit = true\nlog = false");
+    let variables = [("DAYFLY_REQUEST_BACKLOG", "2"), ("DAYFLY_BROKER_LOG", "true"), ("DAYFLY_CLUTSER", "c")];
+    let output = run(folder.0.path(), &variables, &["config", "--json", "--queue", "3"]);
+    assert_eq!(told(&output, "queue").0, 3);
+    assert_eq!(told(&output, "keep").0, true);
+    assert_eq!(told(&output, "log"), (true.into(), "environment DAYFLY_BROKER_LOG".to_owned()));
+    assert!(text(&output.stderr).contains("DAYFLY_CLUTSER; did you mean DAYFLY_CLUSTER?"), "{output:?}");
+
+    folder.write("dayfly.toml", "broker-log = true\nlog = false");
+    let output = run(folder.0.path(), &[], &["config"]);
+    assert!(text(&output.stderr).contains("also set under another name"), "{output:?}");
+}
+
+#[test]
 fn passwords_are_not_shown() {
     let folder = Folder::new("passwords");
     let variables = [("DAYFLY_BROKER", "amqp://me:hunter2@127.0.0.1:1/")];

@@ -32,40 +32,6 @@ const SEND_MAX: Duration = Duration::from_secs(5);
 /// For how much longer triggers keep an instance without requests awake at most, in milliseconds: a call, and one repetition.
 const TRIGGERS_MAX_MS: u64 = 30_000;
 
-/// The variables of the application.
-const VARIABLES: [&str; 30] = [
-    "broker",
-    "broker_ca",
-    "token_keys",
-    "cluster_keys",
-    "cluster",
-    "region",
-    "zone",
-    "component_hash",
-    "confirm",
-    "retention",
-    "hold_folding",
-    "frame_kib",
-    "repair_kib",
-    "burst_ms",
-    "store_mib",
-    "idempotency_seconds",
-    "idempotency_mib",
-    "combine_above",
-    "combine_ms",
-    "log_mib",
-    "inbox_mib",
-    "queue_type",
-    "fill_ms",
-    "idle_ms",
-    "allow_origin",
-    "allow_host",
-    "trigger_hosts",
-    "aws_access_key_id",
-    "aws_secret_access_key",
-    "aws_session_token",
-];
-
 /// Writes a line to the standard error of the application, for whoever runs it.
 pub fn tell(line: &str) {
     let line = format!("dayfly: {line}\n").into_bytes();
@@ -102,7 +68,7 @@ impl Host {
         if self.settings.get().is_none() {
             let [token_keys, cluster_keys] =
                 [&read.token_keys, &read.cluster_keys].map(|it| it.as_ref().map(Secret::expose));
-            access::set_keys(&read.cluster, token_keys, cluster_keys).map_err(|reason| no_replica(&reason))?;
+            access::set_keys(&read.shared.cluster, token_keys, cluster_keys).map_err(|reason| no_replica(&reason))?;
             if let Some(hosts) = &read.trigger_hosts {
                 calls::allow(hosts).map_err(|reason| no_replica(&format!("the variable trigger_hosts: {reason}")))?;
             }
@@ -152,10 +118,10 @@ impl Host {
         let started_ms = now_ms();
         let settings = self.settings().await?.clone();
         let address = Address::read(&settings.broker).map_err(|reason| no_replica(&reason))?;
-        let names = Names::new(&settings.cluster).map_err(|reason| no_replica(&reason))?;
+        let names = Names::new(&settings.shared.cluster).map_err(|reason| no_replica(&reason))?;
         let name = format!("spin-{:016x}", random());
         let values = SpinValues::open().await.map_err(|reason| no_replica(&reason))?;
-        let shelf = Shelf::new(values, &settings.cluster, &name);
+        let shelf = Shelf::new(values, &settings.shared.cluster, &name);
         {
             let mut state = self.state.borrow_mut();
             state.replica = Some(Rc::new(Replica { name, settings, address, names, shelf, started_ms }));
@@ -171,10 +137,13 @@ impl Host {
         // After the inbox is there: what is written from then on comes by it, and what was written before is stored.
         let loaded = replica.shelf.load().await.map_err(|reason| no_replica(&reason))?;
         let config = config(&replica, servers);
-        if replica.settings.hold_folding {
+        if replica.settings.shared.hold_folding {
             folding::hold();
         }
-        let (window_ms, budget_bytes) = (replica.settings.idempotency_ms, replica.settings.idempotency_bytes);
+        let (window_ms, budget_bytes) = (
+            replica.settings.shared.idempotency_ms,
+            replica.settings.shared.idempotency_bytes.unwrap_or(replica.settings.shared.store_bytes),
+        );
         idempotency::set_limits(window_ms, Some(budget_bytes)).map_err(|reason| no_replica(&reason))?;
         let begun = lifecycle::start(&config).map_err(|reason| no_replica(&reason))?;
         self.take(begun.effects);
@@ -259,7 +228,8 @@ impl Host {
     async fn join_stored(&self) -> Result<(), String> {
         let replica = self.replica();
         // A shelf of its own, so that this instance does not go on to replace the values of instances that still run.
-        let loaded = Shelf::new(SpinValues::open().await?, &replica.settings.cluster, &replica.name).load().await?;
+        let loaded =
+            Shelf::new(SpinValues::open().await?, &replica.settings.shared.cluster, &replica.name).load().await?;
         // Parts that the component refuses are reported by each instance that starts.
         let chunks = loaded.parts.iter().chain(&loaded.deltas);
         chunks.filter_map(|(_, chunk)| checkpoint::load(chunk).ok()).for_each(|effects| self.take(effects));
@@ -315,8 +285,8 @@ pub fn shelved(parts: Vec<checkpoint::Part>) -> Vec<Part> {
 /// What the variables say.
 async fn read_settings() -> Result<Settings, String> {
     let mut values = BTreeMap::new();
-    for name in VARIABLES {
-        match spin_sdk::variables::get(name).await {
+    for name in crate::settings::variables() {
+        match spin_sdk::variables::get(&name).await {
             Ok(value) => drop(values.insert(name, value)),
             Err(spin_sdk::variables::Error::Undefined(_)) => {}
             Err(error) => return Err(format!("the variable {name} cannot be read: {error:?}")),
@@ -330,26 +300,26 @@ fn config(replica: &Replica, servers: Option<u32>) -> Config {
     let settings = &replica.settings;
     let bootstrap_ms = match servers {
         // Nobody would answer. With a log it asks all the same, since that is what it reads the log after.
-        Some(0) => u32::from(settings.log_bytes > 0),
+        Some(0) => u32::from(settings.shared.log_bytes > 0),
         Some(_) | None => BOOTSTRAP_MS,
     };
     Config {
-        cluster: settings.cluster.clone(),
+        cluster: settings.shared.cluster.clone(),
         name: Some(replica.name.clone()),
         host: "spin".to_owned(),
         region: settings.region.clone(),
         zone: settings.zone.clone(),
         component_hash: settings.component_hash.clone(),
-        frame_bytes: settings.frame_bytes,
-        retention_ms: settings.retention_ms,
+        frame_bytes: settings.shared.frame_bytes,
+        retention_ms: settings.shared.retention_ms,
         skew_ms: SKEW_MS,
-        burst_ms: settings.burst_ms,
-        repair_bytes: settings.repair_bytes,
+        burst_ms: settings.shared.burst_ms,
+        repair_bytes: settings.shared.repair_bytes,
         bootstrap_ms,
-        store_bytes: settings.store_bytes,
-        combine_above: settings.combine_above,
-        combine_ms: settings.combine_ms,
-        log_bytes: settings.log_bytes,
+        store_bytes: settings.shared.store_bytes,
+        combine_above: settings.shared.combine_above,
+        combine_ms: settings.shared.combine_ms,
+        log_bytes: settings.shared.log_bytes,
     }
 }
 

@@ -94,13 +94,13 @@ impl Host {
             address: address.clone(),
             names: replica.names.clone(),
             bounds: Bounds {
-                inbox_bytes: settings.inbox_bytes,
-                log_bytes: settings.log_bytes,
-                queue_type: settings.queue_type,
+                inbox_bytes: settings.shared.inbox_bytes,
+                log_bytes: settings.shared.log_bytes,
+                queue_type: settings.shared.queue_type,
                 ..Bounds::default()
             },
             name: replica.name.clone(),
-            inbox_expires_ms: settings.retention_ms.min(INBOX_MS),
+            inbox_expires_ms: settings.shared.retention_ms.min(INBOX_MS),
             heartbeat_s: HEARTBEAT_S,
             connect_ms: CONNECT_MS,
             birth: Birth { ms: now_ms(), random: random() },

@@ -1,0 +1,26 @@
+//! The settings of all hosts. [`table`] declares each one, and a host supplies only a lookup.
+//!
+//! ```
+//! use dayfly_host::settings::{LAMBDA, Origin, Values, environment_variable, table};
+//!
+//! let values = Values::read(LAMBDA, |name| {
+//!     let variable = environment_variable(name);
+//!     (variable == "DAYFLY_STORE_MIB").then(|| ("128".to_owned(), Origin::Variable(variable)))
+//! })?;
+//! assert_eq!(values.number(&table::STORE_MIB), 128);
+//! # Ok::<(), dayfly_host::settings::SettingError>(())
+//! ```
+
+mod kind;
+mod names;
+pub mod render;
+mod replica;
+mod setting;
+pub mod table;
+mod values;
+
+pub use kind::{Kind, Value, is_name};
+pub use names::{closest, environment_variable, spin_variable, unknown_variables};
+pub use replica::{ReplicaSettings, log_mib};
+pub use setting::{Default, LAMBDA, NATIVE, SPIN, Setting};
+pub use values::{Origin, SettingError, Values};

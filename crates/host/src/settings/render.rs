@@ -1,0 +1,59 @@
+//! Text that is generated from the table: the settings page and Spin's manifest.
+
+use super::{Default, Kind, SPIN, Setting, spin_variable, table};
+
+/// The body of `docs/settings.md`.
+pub fn manual() -> String {
+    let mut page = String::new();
+    for section in table::ALL.chunk_by(|a, b| a.heading == b.heading) {
+        page +=
+            &format!("\n## {}\n\n| setting | used by | default | meaning |\n|---|---|---|---|\n", section[0].heading);
+        page.extend(section.iter().map(|setting| row(setting)));
+    }
+    page + "\n"
+}
+
+fn row(setting: &Setting) -> String {
+    let shown = |default: Default| match default {
+        Default::Is(value) if !value.is_empty() => format!("`{value}`"),
+        Default::Is(_) | Default::Described(_) => default.text().to_owned(),
+    };
+    let others = setting.overrides.iter().filter(|(.., default)| *default != setting.default);
+    let others: String = others.map(|(host, _, default)| format!("; {host}: {}", shown(*default))).collect();
+    let aliases: String = setting.names[1..].iter().map(|name| format!(" (alias `{name}`)")).collect();
+    format!(
+        "| `{}` {}{aliases} | {} | {}{others} | {} |\n",
+        setting.names[0],
+        setting.value_name.replace('|', "\\|"),
+        setting.users.join(", "),
+        shown(setting.default),
+        setting.long_help(),
+    )
+}
+
+/// The entries of `[variables]` in `spin.toml`.
+pub fn spin_variables() -> String {
+    let mut text = String::new();
+    for setting in table::used_by(SPIN) {
+        let (kind, default) = setting.on(SPIN);
+        let value = match default {
+            _ if kind == Kind::BrokerUrl => "required = true".to_owned(),
+            // A default under one name would hide a value that is given under another.
+            Default::Is(value) if setting.names.len() == 1 => format!("default = {value:?}"),
+            Default::Is(_) | Default::Described(_) => "default = \"\"".to_owned(),
+        };
+        let secret = if matches!(kind, Kind::BrokerUrl | Kind::Secret) { ", secret = true" } else { "" };
+        let mut description = format!("{}. Default: {}", setting.long_help(), default.text());
+        for name in setting.names.iter().map(|name| spin_variable(name)) {
+            text += &format!("{name} = {{ {value}{secret}, description = {description:?} }}\n");
+            description = format!("Alias of {name}");
+        }
+    }
+    text
+}
+
+/// The entries that pass those variables to the guest.
+pub fn spin_bindings() -> String {
+    let names = table::used_by(SPIN).flat_map(|setting| setting.names).map(|name| spin_variable(name));
+    names.map(|name| format!("{name} = \"{{{{ {name} }}}}\"\n")).collect()
+}

@@ -1,0 +1,70 @@
+//! The settings that every host passes to the component and the broker, in their units.
+
+use dayfly_amqp::QueueType;
+
+use super::{NATIVE, SettingError, Values, table};
+
+/// The least default size of the broker log.
+const LOG_MIB_MIN: u64 = 512;
+/// How many full stores the broker log holds by default (`wit/lifecycle.wit`).
+const LOG_STORES: u64 = 8;
+
+/// The settings that all replicas have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the settings table documents them")]
+pub struct ReplicaSettings {
+    pub cluster: String,
+    pub retention_ms: u64,
+    pub hold_folding: bool,
+    pub frame_bytes: u32,
+    pub repair_bytes: u32,
+    pub burst_ms: u32,
+    pub combine_above: u32,
+    pub combine_ms: u32,
+    pub store_bytes: u64,
+    pub idempotency_ms: u64,
+    pub idempotency_bytes: Option<u64>,
+    pub log_bytes: u64,
+    pub inbox_bytes: u64,
+    pub queue_type: QueueType,
+}
+
+impl ReplicaSettings {
+    /// Converts the values, and checks those that depend on each other.
+    pub fn new(values: &Values) -> Result<Self, SettingError> {
+        let small = |setting| u32::try_from(values.number(setting)).expect("the table bounds it");
+        if small(&table::REPAIR_KIB) < small(&table::FRAME_KIB) {
+            let reason =
+                format!("must be at least {}: a repair transfers whole frames", values.name(&table::FRAME_KIB));
+            return Err(values.reject(&table::REPAIR_KIB, &reason));
+        }
+        Ok(Self {
+            cluster: values.text(&table::CLUSTER).to_owned(),
+            retention_ms: 1_000 * values.number_given(&table::RETENTION).unwrap_or(table::RETENTION_SECONDS),
+            hold_folding: values.switch(&table::HOLD_FOLDING),
+            frame_bytes: small(&table::FRAME_KIB) << 10,
+            repair_bytes: small(&table::REPAIR_KIB) << 10,
+            burst_ms: small(&table::BURST_MS),
+            combine_above: small(&table::COMBINE_ABOVE),
+            combine_ms: small(&table::COMBINE_MS),
+            store_bytes: values.number(&table::STORE_MIB) << 20,
+            idempotency_ms: 1_000 * values.number(&table::IDEMPOTENCY_SECONDS),
+            idempotency_bytes: values.number_given(&table::IDEMPOTENCY_MIB).map(|mib| mib << 20),
+            log_bytes: log_mib(values) << 20,
+            inbox_bytes: values.number(&table::INBOX_MIB) << 20,
+            queue_type: QueueType::of_word(values.text(&table::QUEUE_TYPE)).expect("the table has the same words"),
+        })
+    }
+}
+
+/// The size of the broker log in MiB, or 0 if there is none.
+pub fn log_mib(values: &Values) -> u64 {
+    let is_on = values.switch(&table::LOG);
+    // A flag must be able to override a size in the file. Other hosts have only one source.
+    let is_turned_off = values.host == NATIVE && !is_on && values.is_given(&table::LOG);
+    match values.number_given(&table::LOG_MIB) {
+        Some(mib @ 1..) if !is_turned_off => mib,
+        _ if is_on => (LOG_STORES * values.number(&table::STORE_MIB)).max(LOG_MIB_MIN),
+        _ => 0,
+    }
+}

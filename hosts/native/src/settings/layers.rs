@@ -1,0 +1,89 @@
+//! Merges flags and variables with the settings file.
+
+use std::path::Path;
+
+use dayfly_crypto::{ClusterKeys, TokenKeys};
+use dayfly_host::settings::{NATIVE, Origin, SettingError, Values, table, unknown_variables};
+
+use super::file;
+use super::given::{Given, Scope};
+
+/// Reads and checks the settings of a command.
+pub fn load<S: Scope>(given: &Given<S>) -> Result<Values, SettingError> {
+    load_with(given, given.file())
+}
+
+/// A warning for each unknown `DAYFLY_*` variable.
+pub fn warnings() -> Vec<String> {
+    unknown_variables(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()))
+}
+
+fn load_with<S: Scope>(given: &Given<S>, path: Option<&Path>) -> Result<Values, SettingError> {
+    let file = path.map(file::read).transpose()?.unwrap_or_default();
+    // The whole file is checked, so that any command reports a mistake in it.
+    let values = Values::read(NATIVE, |key| given.values.get(key).or_else(|| file.get(key)).cloned())?;
+    if let Some(keys) = values.secret_given(&table::TOKEN_KEYS) {
+        TokenKeys::parse(keys.expose()).map_err(|reason| values.reject(&table::TOKEN_KEYS, &reason))?;
+    }
+    if let Some(keys) = values.secret_given(&table::CLUSTER_KEYS) {
+        ClusterKeys::parse(keys.expose()).map_err(|reason| values.reject(&table::CLUSTER_KEYS, &reason))?;
+    }
+    let Some(command) = S::COMMAND else { return Ok(values) };
+    // Only a flag must have an effect. Variables and files may be shared with other runs.
+    for setting in table::ALL {
+        if let Some(needed) = setting.needs
+            && let Some((_, Origin::Flag(key))) = values.get(setting)
+            && !values.switch(needed)
+        {
+            return Err(SettingError(format!("--{key} needs --{}", needed.key)));
+        }
+    }
+    Ok(values.for_command(command))
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::super::given::{Node, Up};
+    use super::*;
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Of<S: Scope> {
+        #[command(flatten)]
+        given: Given<S>,
+    }
+
+    /// The settings of a command line; no file is read.
+    pub fn values<S: Scope>(args: &[&str]) -> anyhow::Result<Values> {
+        let command = Of::<S>::try_parse_from([&["dayfly"], args].concat())?;
+        Ok(load_with(&command.given, None)?)
+    }
+
+    #[test]
+    fn values_come_with_their_origin() {
+        let values = values::<Node>(&["--region", "eu", "--keep"]).expect("it is well");
+        let origin = |setting| values.get(setting).map(|(_, origin)| origin.to_string());
+        assert_eq!(values.text(&table::REGION), "eu");
+        assert_eq!(origin(&table::REGION).as_deref(), Some("flag --region"));
+        assert!(values.switch(&table::KEEP));
+        assert_eq!(origin(&table::STORE_MIB).as_deref(), Some("default"));
+        assert_eq!(values.number(&table::STORE_MIB), 64);
+        assert_eq!(values.text_given(&table::BROKER), None);
+    }
+
+    #[test]
+    fn a_former_name_of_a_flag_is_one_too() {
+        let values = values::<Up>(&["--ephemeral", "--awake", "2.5"]).expect("it is well");
+        assert_eq!(values.seconds_given(&table::AWAKE_SECONDS), Some(2.5));
+    }
+
+    #[test]
+    fn what_is_out_of_bounds_says_where_it_came_from() {
+        let error = values::<Up>(&["--store-mib", "4000"]).expect_err("it is too much").to_string();
+        assert_eq!(error, "store-mib must be a number from 1 to 1024 (from flag --store-mib)");
+        let error = values::<Up>(&["--idle", "3"]).expect_err("nothing is frozen").to_string();
+        assert_eq!(error, "--idle needs --ephemeral");
+        assert!(values::<Up>(&["--ephemeral", "--idle", "3"]).is_ok());
+        assert!(values::<Up>(&["--region", "eu"]).is_err(), "it is no setting of `up`");
+    }
+}
