@@ -252,7 +252,7 @@ impl<H: Host> Driver<H> {
     /// The link is gone, or an attempt to make one has failed. `chance` is drawn from 0 to 1.
     pub fn unlinked(&mut self, chance: f64, now: Now) {
         self.has_lost_link |= self.is_linked();
-        let pause = if self.policy.is_model { Duration::ZERO } else { self.backoff.pause(chance) };
+        let pause = self.backoff.pause(chance);
         self.forget_link(now.steady + pause);
         if self.policy.log_over_link {
             self.stop_reading();
@@ -303,9 +303,7 @@ impl<H: Host> Driver<H> {
         self.backoff.reset();
         if self.takes_messages() {
             self.messages.deliver(source, tag, body);
-            if !self.policy.is_model {
-                self.idle_since = now.steady;
-            }
+            self.idle_since = now.steady;
             if let Some(catch_up) = &mut self.catch_up {
                 catch_up.pause = now.steady + CATCH_UP_PAUSE_MAX;
             }
@@ -420,7 +418,7 @@ impl<H: Host> Driver<H> {
         self.phase = Phase::Parting(parting);
         // The component gives up their leases.
         self.parked = Parked::default();
-        if !self.is_linked() && !self.policy.is_model {
+        if !self.is_linked() {
             // An attempt that is under way may be in a long pause.
             (self.backoff, self.link) = (Backoff::in_haste(), LinkState::Down(now.steady));
         }

@@ -92,8 +92,6 @@ pub struct Policy {
     pub save_every: Duration,
     /// Whether the log is read over the link, so that reading ends with it.
     pub log_over_link: bool,
-    /// Whether this is a host of an experiment, whose outside world is a model. It does less, and its figures are compared with earlier
-    /// ones, so that stays as it is: it connects again at once; it freezes as soon as what was published is settled, and does not send
-    /// again before; a client whose write failed waits until its time is over; and messages do not keep a quiet replica awake.
+    /// Has no effect. It remains so that existing hosts compile.
     pub is_model: bool,
 }

@@ -121,7 +121,7 @@ impl Node {
             false => Lease::Invoked { awake_ms: ms(habits.awake), quiet_ms: habits.quiet.map(ms) },
         };
         let (confirm, settle, save_every) = (CONFIRM_MAX, SETTLE_MAX, Duration::ZERO);
-        let policy = Policy { lease, confirm, settle, prompt: false, save_every, log_over_link: true, is_model: true };
+        let policy = Policy { lease, confirm, settle, prompt: false, save_every, log_over_link: true, is_model: false };
         Driver::new(policy, Moment::ZERO.into())
     }
 

@@ -19,22 +19,18 @@ impl<H: Host> Driver<H> {
         match &self.phase {
             Phase::Frozen | Phase::Gone => None,
             Phase::Waking { patience, .. } => earliest([Some(*patience), retry]),
-            Phase::Parting(parting) if self.policy.is_model => parting.ends(),
             Phase::Parting(parting) => earliest([parting.ends(), retry, self.tick_at(now), self.answers.next()]),
             Phase::Awake if self.renewing.is_some() => earliest([self.renewing, retry]),
-            Phase::Awake => {
-                let waits = !self.requests.is_empty() || !self.policy.is_model;
-                earliest([
-                    self.catch_up.as_ref().filter(|_| waits).map(|catch_up| self.caught_up_at(catch_up)),
-                    retry,
-                    self.tick_at(now),
-                    self.answers.next(),
-                    self.parked.next().map(|at| at.max(now.steady)),
-                    self.gathering.expects_until(now.steady).filter(|_| self.policy.prompt && self.answers.len() > 0),
-                    self.saves.next(),
-                    self.period_end(now),
-                ])
-            }
+            Phase::Awake => earliest([
+                self.catch_up.as_ref().map(|catch_up| self.caught_up_at(catch_up)),
+                retry,
+                self.tick_at(now),
+                self.answers.next(),
+                self.parked.next().map(|at| at.max(now.steady)),
+                self.gathering.expects_until(now.steady).filter(|_| self.policy.prompt && self.answers.len() > 0),
+                self.saves.next(),
+                self.period_end(now),
+            ]),
         }
     }
 
@@ -62,7 +58,7 @@ impl<H: Host> Driver<H> {
     }
 
     fn caught_up_at(&self, catch_up: &CatchUp) -> Duration {
-        if self.policy.is_model { catch_up.until } else { catch_up.until.min(catch_up.pause) }
+        catch_up.until.min(catch_up.pause)
     }
 
     pub(super) fn has_caught_up(&self, now: Now) -> bool {

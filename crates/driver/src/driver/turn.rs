@@ -78,11 +78,6 @@ impl<H: Host> Driver<H> {
         None
     }
 
-    /// Its awake period ends, and a host of the model does no more for it then than to settle frames.
-    fn only_settles(&self) -> bool {
-        self.policy.is_model && self.is_parting()
-    }
-
     /// A frozen replica has no connection.
     fn disconnect(&mut self, now: Now) -> Outcome<H> {
         if !self.is_frozen() || !std::mem::take(&mut self.is_attached) {
@@ -102,7 +97,7 @@ impl<H: Host> Driver<H> {
     }
 
     fn connect(&mut self, now: Now) -> Outcome<H> {
-        let wants_link = !self.is_anew && !self.only_settles();
+        let wants_link = !self.is_anew;
         match self.link {
             LinkState::Down(retry_at) if retry_at <= now.steady && wants_link => {
                 (self.link, self.is_attached) = (LinkState::Asked, true);
@@ -189,7 +184,6 @@ impl<H: Host> Driver<H> {
                     self.gathering.note_answered(answers.len(), self.answers.len(), &self.frames, now.steady);
                     self.actions.extend(answers.map(Action::Answer));
                 }
-                Verdict::Failed | Verdict::Unroutable if self.policy.is_model => {}
                 Verdict::Failed | Verdict::Unroutable => {
                     self.actions.extend(self.answers.take(receipt.id).map(Action::Unconfirmed));
                 }
@@ -237,7 +231,7 @@ impl<H: Host> Driver<H> {
         if !self.is_awake() || !self.has_caught_up(now) {
             return Next;
         }
-        if self.catch_up.take().is_some() && !self.policy.is_model {
+        if self.catch_up.take().is_some() {
             // What it was woken for comes now.
             self.idle_since = now.steady;
         }
@@ -257,7 +251,7 @@ impl<H: Host> Driver<H> {
 
     fn tick(&mut self, now: Now) -> Outcome<H> {
         let is_due = self.next_tick.is_some_and(|at| at <= now.wall) && self.tick_after <= now.steady;
-        if !is_due || self.only_settles() {
+        if !is_due {
             return Next;
         }
         // The tick that was asked for is this one.
@@ -267,9 +261,7 @@ impl<H: Host> Driver<H> {
     }
 
     fn give_up_waiting(&mut self, now: Now) -> Outcome<H> {
-        if !self.only_settles() {
-            self.actions.extend(self.answers.take_late(now.steady).into_iter().map(Action::Unconfirmed));
-        }
+        self.actions.extend(self.answers.take_late(now.steady).into_iter().map(Action::Unconfirmed));
         Next
     }
 
@@ -283,7 +275,7 @@ impl<H: Host> Driver<H> {
     }
 
     fn read_log(&mut self, _: Now) -> Outcome<H> {
-        if !self.wants_log && !self.policy.is_model {
+        if !self.wants_log {
             // Somebody has handed it the database meanwhile.
             self.is_reading_log = false;
         }
@@ -326,7 +318,7 @@ impl<H: Host> Driver<H> {
                 Last(Task::Suspend)
             }
             Phase::Parting(parting) => {
-                if !self.policy.is_model && !std::mem::replace(&mut parting.is_counted, true) {
+                if !std::mem::replace(&mut parting.is_counted, true) {
                     return More(Task::CountUnsent);
                 }
                 if !parting.is_secured && parting.unsent.is_some_and(|unsent| unsent > 0) {
@@ -339,7 +331,7 @@ impl<H: Host> Driver<H> {
                     parting.is_counted = false;
                     return Over;
                 }
-                if !self.policy.is_model && !std::mem::replace(&mut parting.is_stored, true) {
+                if !std::mem::replace(&mut parting.is_stored, true) {
                     return More(Task::SaveAll);
                 }
                 self.phase = if parting.leaves { Phase::Gone } else { Phase::Frozen };

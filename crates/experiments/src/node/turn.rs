@@ -41,7 +41,8 @@ impl Node {
             Input::Deliver { .. } | Input::Settled { .. } | Input::Log { .. } => {}
             Input::Cut => {
                 (self.link, self.serves_anyone) = (None, false);
-                self.driver.unlinked(0.0, now.into());
+                // The mean of the jitter that real hosts draw.
+                self.driver.unlinked(0.5, now.into());
             }
             Input::Invoke(invocation) => self.driver.ask(Asked::Invocation(invocation)),
             Input::Watch { write, token } => {
@@ -150,14 +151,15 @@ impl Node {
                 }
                 return Ok(());
             }
+            Task::CountUnsent => {
+                let response = self.call(Call::Invoke, 0, |instance| instance.invoke(&get("/v1/status")))?;
+                let status: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
+                self.take(response.effects, counter)?;
+                self.driver.unsent(status["unsettled"].as_u64().unwrap_or(0) as usize, self.busy_until.into());
+                return Ok(());
+            }
             // It has no store, leaves nothing behind, and asks for bursts as the component gathers them.
-            Task::Load
-            | Task::Save
-            | Task::SaveAll
-            | Task::Leave
-            | Task::Retire
-            | Task::CountUnsent
-            | Task::SendBurst => {
+            Task::Load | Task::Save | Task::SaveAll | Task::Leave | Task::Retire | Task::SendBurst => {
                 return Ok(());
             }
         };
