@@ -718,7 +718,7 @@ fn not_stored(replica: &str, disclosure: Disclosure, reason: &str) -> Response {
 
 /// A 503 response in the format of the HTTP API.
 fn unavailable(replica: &str, code: &str, message: &str) -> Response {
-    let body = json!({ "error": { "code": code, "message": message } });
+    let body = dayfly_host::http::error_body(code, message);
     Response {
         status: 503,
         headers: vec![

@@ -54,7 +54,7 @@ pub fn empty_stream() -> Value {
 
 /// An error of the host, in the form of the API's errors (docs/http-api.md), with a header if there is one.
 pub fn error(status: u16, code: &str, message: &str, header: Option<(&str, &str)>) -> Value {
-    let mut answer = json(status, &json!({ "error": { "code": code, "message": message } }));
+    let mut answer = json(status, &dayfly_host::http::error_body(code, message));
     if let Some((name, value)) = header {
         answer["headers"][name] = value.into();
     }

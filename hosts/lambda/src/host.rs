@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dayfly_engine::contract::{Request, Response};
 use dayfly_engine::{Gate, Grant, LEAVE_PATIENCE};
-use dayfly_host::http::wait::{COMMENT, RETRY, Waits, is_not_yet, news};
+use dayfly_host::http::wait::{COMMENT, POLL_INTERVAL, RETRY, STREAM_HEADERS, Waits, ends_stream, is_not_yet, news};
+use dayfly_host::http::wake::{self, WakeStatus};
 use lambda_runtime::{Diagnostic, LambdaEvent};
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -20,12 +21,9 @@ use crate::event::{self, Invocation, Messages};
 use crate::life::{DEADLINE_MARGIN_MS, Life, NoAnswer, instant, now_ms};
 use crate::platform::{Extension, Invoked};
 
-const WAKE_PATH: &str = "/v1/wake";
 /// An awake period is announced for at least so long, so that starting, answering and confirming fit even where nothing
 /// is to follow the answer. It is ended earlier then.
 const ANSWER_MS: u64 = 5_000;
-/// How often a waiting request looks.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// What an answer that waited needs of the time that the platform grants.
 const ANSWER_TIME: Duration = Duration::from_millis(500);
 /// How long a stream waits for its event.
@@ -115,12 +113,12 @@ impl Host {
             Some(Err(lost)) => return refusal(&NoAnswer::NoReplica(format!("the token could not be checked: {lost}"))),
         }
         let request = &request;
-        if request.path == WAKE_PATH {
+        if request.path == wake::PATH {
             return self.wake_over_http(request, deadline_ms).await;
         }
         let headers = request.headers.iter().map(|(name, value)| (&**name, &**value));
         let waits = Waits::of(&request.method, headers).until(expiry_ms, now_ms);
-        let answer = match waits.stream && request.path != "/v1/status" {
+        let answer = match waits.is_stream(&request.path) {
             true => self.event(request, &waits, deadline_ms).await,
             false => self.answer_within(request, waits.patience.unwrap_or_default(), deadline_ms).await,
         };
@@ -152,7 +150,7 @@ impl Host {
             if !is_not_yet(answer.status, &answer.body) || Instant::now() >= until {
                 return Ok(answer);
             }
-            sleep_until(until.min(Instant::now() + LOOK_EVERY)).await;
+            sleep_until(until.min(Instant::now() + POLL_INTERVAL)).await;
         }
     }
 
@@ -168,15 +166,12 @@ impl Host {
         answer.body = match (answer.status, news(answer.status, &answer.headers, &answer.body, &mut None)) {
             (_, Some(event)) => [RETRY_AT_ONCE, &event].concat(),
             (304, None) => [RETRY_AT_ONCE, COMMENT].concat(),
-            // The replica is still being filled, or busy. A browser that gets another status than 200 never asks again.
-            (200 | 503, None) => [RETRY, COMMENT].concat(),
-            _ if answer.headers.iter().any(|(name, _)| name == "dayfly-complete") => [RETRY, COMMENT].concat(),
-            _ => return Ok(answer),
+            _ if ends_stream(answer.status, &answer.headers) => return Ok(answer),
+            _ => [RETRY, COMMENT].concat(),
         };
         answer.status = 200;
         answer.headers.retain(|(name, _)| name != "content-type");
-        answer.headers.push(("content-type".to_owned(), dayfly_host::http::wait::TYPE.to_owned()));
-        answer.headers.push(("cache-control".to_owned(), "no-store".to_owned()));
+        answer.headers.extend(STREAM_HEADERS.map(|(name, value)| (name.to_owned(), value.to_owned())));
         Ok(answer)
     }
 
@@ -211,13 +206,14 @@ impl Host {
         let rest = half.saturating_sub(Duration::from_millis(now_ms().saturating_sub(began_ms)));
         let complete = present.complete(rest).await;
         let status = timeout(rest.max(Duration::from_secs(1)), present.status()).await.unwrap_or_default();
-        Ok(json!({
-            "replica": present.replica.name(),
-            "complete": complete,
-            "awake_until": until_ms,
-            "filled_ms": present.filled_ms(),
-            "root": status["root"],
-        }))
+        Ok(WakeStatus {
+            replica: present.replica.name(),
+            complete,
+            awake_until: Some(until_ms),
+            filled_ms: present.filled_ms(),
+            root: status["root"].as_str(),
+        }
+        .to_json())
     }
 
     /// Hands in what an event source took from the broker. It succeeds when what was made of it is safe: the event

@@ -115,12 +115,12 @@ async fn handle(request: Request) -> Result<Response, Error> {
     if let Err(refused) = host.begin().await {
         return pages::show(page, refused).into_response().map_err(Error::from);
     }
-    if request.path == "/v1/linger" {
-        return linger::answer(&host, &head.method, Some(&request.query)).await.into_response().map_err(Error::from);
+    if [dayfly_host::http::wake::PATH, "/v1/linger"].contains(&&*request.path) {
+        return linger::answer(&host, &request).await.into_response().map_err(Error::from);
     }
     let headers = request.headers.iter().map(|(name, value)| (&**name, &**value));
     let waits = Waits::of(&request.method, headers).until(expiry_ms, clock::now_ms);
-    if waits.stream && request.path != "/v1/status" {
+    if waits.is_stream(&request.path) {
         let stream = waiting::stream(&host, request, waits, |answer| pages::show(page, answer)).await;
         return stream.into_response().map_err(Error::from);
     }

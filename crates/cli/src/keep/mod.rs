@@ -39,8 +39,8 @@ const AFTER_HELP: &str = "\
 Targets, each with the number of replicas to keep awake there:
   lambda:FUNCTION@REGION=N   a function of AWS Lambda; FUNCTION may have :ALIAS or :VERSION, or be an ARN. Needs the IAM
                              action lambda:InvokeFunction, and concurrency for twice N: successors overlap
-  http://HOST=N, https://…   whatever answers POST /v1/wake there (`dayfly up`, a function URL), or, where there is no
-                             such path, GET /v1/linger (Spin), which is kept open as long as the replica is to be awake
+  http://HOST=N, https://…   any host of POST /v1/wake: `dayfly up`, a function URL or Spin. On Spin the
+                             request stays open while the replica is awake
 
 How it keeps them:
   A replica is woken for --seconds. Before they are over its successor is woken, early enough to be complete while the

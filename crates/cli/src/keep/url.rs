@@ -4,6 +4,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use dayfly_host::http::wake::STREAM_TYPE;
 use serde_json::{Value, json};
 use ureq::http::request::Builder;
 use ureq::http::{self, Request, Response};
@@ -28,7 +29,12 @@ pub fn wake(
     if !lingers.load(Ordering::Relaxed) {
         let body = json!({ "seconds": seconds }).to_string();
         let request = Request::post(format!("{base}/v1/wake")).header("content-type", "application/json");
+        let request = request.header("accept", format!("application/json, {STREAM_TYPE}"));
+        let begun = Instant::now();
         let mut response = send(agent, authorized(request, body.as_bytes(), access)?.body(body))?;
+        if response.status() == 200 && header(&response, "content-type").is_some_and(|it| it == STREAM_TYPE) {
+            return follow(response, base, begun + Duration::from_secs(seconds) / 2, tell);
+        }
         if !matches!(response.status().as_u16(), 404 | 405) {
             let body = read_body(&mut response)?;
             if response.status().as_u16() != 200 {
@@ -54,8 +60,7 @@ fn send(agent: &Agent, request: http::Result<Request<impl AsSendBody>>) -> Resul
     sent.map_err(|error| Trouble::of_transport(&error))
 }
 
-/// Keeps a linger request open to its end. It is answered as soon as a status line says that the replica is complete,
-/// or with the first line after half of the time.
+/// Uses the only keep-awake route of earlier Spin applications.
 fn linger(
     agent: &Agent,
     base: &str,
@@ -78,6 +83,16 @@ fn linger(
             return Err(refusal(base, &response, &body));
         }
     }
+    follow(response, base, begun + Duration::from_secs(seconds) / 2, tell)
+}
+
+/// Reads a stream of status lines to its end. Reports the first that is complete or after `deadline`.
+fn follow(
+    mut response: Response<Body>,
+    base: &str,
+    deadline: Instant,
+    tell: &mut impl FnMut(Outcome),
+) -> Result<(), Trouble> {
     let of_header = header(&response, "dayfly-complete").is_none_or(|value| value != "false");
     let name = header(&response, "dayfly-replica").unwrap_or_default();
     let mut lines = BufReader::new(response.body_mut().as_reader());
@@ -89,7 +104,7 @@ fn linger(
         if read == 0 {
             break;
         }
-        let late = begun.elapsed() >= Duration::from_secs(seconds) / 2;
+        let late = Instant::now() >= deadline;
         let answer = status(&line, &name, of_header);
         if !answered && (answer.complete || late) {
             answered = true;
@@ -97,7 +112,10 @@ fn linger(
         }
     }
     if !answered {
-        return Err(Trouble::new(Kind::Silent, format!("{base}/v1/linger ended before it was complete")));
+        return Err(Trouble::new(
+            Kind::Silent,
+            format!("the stream from {base} ended before the replica was complete"),
+        ));
     }
     tell(Outcome::Ended);
     Ok(())

@@ -16,6 +16,10 @@ pub const COMMENT: &[u8] = b":\n\n";
 pub const RETRY: &[u8] = b"retry: 1000\n\n";
 /// The type of a stream.
 pub const TYPE: &str = "text/event-stream";
+/// The response headers of a stream.
+pub const STREAM_HEADERS: [(&str, &str); 2] = [("content-type", TYPE), ("cache-control", "no-store")];
+/// How often a host without change notifications repeats a waiting request.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What a request says of waiting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -45,6 +49,11 @@ impl Waits {
         waits
     }
 
+    /// Whether the response for this path is a stream. The status is never streamed.
+    pub fn is_stream(&self, path: &str) -> bool {
+        self.stream && path != "/v1/status"
+    }
+
     /// Has it wait no longer than until its token expires, if it has one. Times are in milliseconds since 1970.
     pub fn until(self, expiry_ms: Option<u64>, now_ms: impl FnOnce() -> u64) -> Self {
         let Some(expiry_ms) = expiry_ms else { return self };
@@ -70,6 +79,12 @@ pub fn is_read(method: &str, path: &str) -> bool {
 pub fn is_not_yet(status: u16, body: &[u8]) -> bool {
     let code = br#""code":"not_yet""#;
     status == 304 || status == 503 && body.windows(code.len()).any(|part| part == code)
+}
+
+/// Whether a response ends a stream. Temporary errors do not, since a browser never reconnects
+/// after a status other than 200, and a bootstrapping replica may yet receive a missing view.
+pub fn ends_stream(status: u16, headers: &[(String, String)]) -> bool {
+    !matches!(status, 200 | 503) && headers.iter().all(|(name, _)| name != "dayfly-complete")
 }
 
 /// The tag among the headers of an answer.

@@ -109,7 +109,7 @@ impl Refusal {
     /// The answer.
     pub fn into_response(self) -> Response<Body> {
         let (status, code, message) = self.parts();
-        let body = serde_json::json!({ "error": { "code": code, "message": message } }).to_string();
+        let body = dayfly_host::http::error_body(code, &message).to_string();
         let mut response = Response::new(Body::from(body));
         *response.status_mut() = status;
         let headers = response.headers_mut();

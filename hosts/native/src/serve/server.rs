@@ -164,7 +164,7 @@ async fn route<H: House>(
     if request.path == "/v1/wake" {
         return Box::pin(wake_one(house, name, &request.body)).await.unwrap_or_else(Refusal::into_response);
     }
-    if waits.stream && request.path != "/v1/status" {
+    if waits.is_stream(&request.path) {
         return Box::pin(waiting::stream(house, name, request, waits, seat))
             .await
             .unwrap_or_else(Refusal::into_response);

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use dayfly_engine::Watched;
 use dayfly_engine::contract::{self, Request};
-use dayfly_host::http::wait::{COMMENT, COMMENT_EVERY, EVENT_END, RETRY, Waits, is_not_yet, is_read, start_of_news};
+use dayfly_host::http::wait::{
+    COMMENT, COMMENT_EVERY, EVENT_END, RETRY, STREAM_HEADERS, Waits, ends_stream, is_not_yet, is_read, start_of_news,
+};
 use hyper::body::Bytes;
-use hyper::http::{HeaderName, HeaderValue, Response, header};
+use hyper::http::{HeaderName, HeaderValue, Response};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -130,7 +132,7 @@ pub async fn stream<H: House>(
         Some(mut watched) => watched.next().await.map(|first| (first, watched)),
         None => None,
     };
-    if let Some((first, _)) = begun.as_ref().filter(|(first, _)| is_refused(first)) {
+    if let Some((first, _)) = begun.as_ref().filter(|(first, _)| ends_stream(first.status, &first.headers)) {
         return Ok(response_of((**first).clone()));
     }
     // One event waits for a slow client; what comes meanwhile is left out, but for the last.
@@ -152,8 +154,9 @@ pub async fn stream<H: House>(
     });
     let mut response = Response::new(Body::Events(body));
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(dayfly_host::http::wait::TYPE));
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    for (name, value) in STREAM_HEADERS {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
     // Who answered first, and whether it was still being filled.
     for (name, value) in said.iter().filter(|(name, _)| matches!(&**name, "dayfly-replica" | "dayfly-complete")) {
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
@@ -161,11 +164,6 @@ pub async fn stream<H: House>(
         }
     }
     Ok(response)
-}
-
-/// A replica that is still being filled may yet get the view that it lacks.
-fn is_refused(answer: &contract::Response) -> bool {
-    !matches!(answer.status, 200 | 503) && answer.headers.iter().all(|(name, _)| name != "dayfly-complete")
 }
 
 /// A client that follows a read.
@@ -230,7 +228,7 @@ impl<H: House> Stream<H> {
         }
         let Some(start) = start_of_news(answer.status, &answer.headers, &mut self.last) else {
             // Its client connects again, and hears why: its view was deleted, say.
-            return !is_refused(answer);
+            return !ends_stream(answer.status, &answer.headers);
         };
         let parts = match self.held.clone() {
             Some(body) => vec![start.into(), body, Bytes::from_static(EVENT_END)],

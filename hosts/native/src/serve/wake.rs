@@ -1,17 +1,13 @@
 //! `POST /v1/wake` with `{"seconds":30}`: a replica is kept awake for so long, and answers when it has the whole
 //! database.
-//!
-//! The answer is `{"replica","complete","awake_until","filled_ms","root"}`: its name; whether it is complete, for the
-//! answer comes after half of the seconds at latest; until when it is awake, in milliseconds since 1970; how long a new
-//! replica took from its start until it was complete, else null; and the digest of its state. It is the host's own
-//! path: a keeper (`dayfly keep`) asks it of every host alike.
 
 use std::time::{Duration, Instant};
 
 use dayfly_engine::world::system_now_ms;
 use dayfly_engine::{Phase, Replica};
+use dayfly_host::http::wake::{self, WakeStatus};
 use hyper::http::{HeaderValue, Response, header};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::timeout;
 
 use super::{Body, Refusal};
@@ -36,10 +32,7 @@ pub struct Woken {
 /// Reads how long a replica is to be awake.
 pub fn period(body: &[u8]) -> Result<Duration, Refusal> {
     let parsed: Value = serde_json::from_slice(body).unwrap_or_default();
-    match parsed["seconds"].as_f64() {
-        Some(seconds) if SECONDS.contains(&seconds) => Ok(Duration::from_secs_f64(seconds)),
-        Some(_) | None => Err(Refusal::BadWake),
-    }
+    wake::period(&parsed, SECONDS).ok_or(Refusal::BadWake)
 }
 
 /// Waits until a woken replica is complete, for half of the period at most, and gives the answer.
@@ -58,13 +51,14 @@ pub async fn answer(woken: Woken, period: Duration) -> Result<Response<Body>, Re
         // It froze at this very moment.
         Phase::Frozen => system_now_ms(),
     };
-    let body = json!({
-        "replica": replica.name(),
-        "complete": report.complete,
-        "awake_until": until_ms,
-        "filled_ms": filled.filter(|_| report.complete).map(|filled| filled.as_millis() as u64),
-        "root": root(&replica).await,
-    });
+    let body = WakeStatus {
+        replica: replica.name(),
+        complete: report.complete,
+        awake_until: Some(until_ms),
+        filled_ms: filled.filter(|_| report.complete).map(|filled| filled.as_millis() as u64),
+        root: root(&replica).await.as_deref(),
+    }
+    .to_json();
     let mut response = Response::new(Body::from(body.to_string()));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     if let Ok(name) = HeaderValue::try_from(replica.name()) {

@@ -28,7 +28,7 @@ impl From<api::Response> for Answer {
 
 /// A refusal in the form of the HTTP API.
 pub fn refusal(status: u16, code: &str, message: &str) -> Answer {
-    let body = serde_json::json!({ "error": { "code": code, "message": message } });
+    let body = dayfly_host::http::error_body(code, message);
     Answer { status, headers: Vec::new(), body: body.to_string().into_bytes() }.with("content-type", "application/json")
 }
 

@@ -1,10 +1,11 @@
-//! `GET /v1/linger?seconds=N`: keeps the instance awake so long, working in the background, and tells each second how it
-//! is. A keeper sends it.
+//! `POST /v1/wake` and its alias `GET /v1/linger?seconds=N`. The response streams a status line
+//! every second, which keeps the instance alive.
 
 use std::rc::Rc;
 
-use serde_json::{Value, json};
-use spin_sdk::http::{IntoResponse, Method, Response, StatusCode, body};
+use dayfly_host::http::wake::{self, WakeStatus};
+use serde_json::Value;
+use spin_sdk::http::{IntoResponse, Response, StatusCode, body};
 use spin_sdk::wasip3::http::types;
 use spin_sdk::wit_bindgen::spawn;
 
@@ -15,7 +16,7 @@ use super::drive::LEASE_MS;
 use super::host::{Busy, Host};
 
 /// The longest time.
-const SECONDS_MAX: u64 = 3_600;
+const SECONDS_MAX: f64 = 3_600.0;
 /// Between two lines, in milliseconds.
 const LINE_MS: u64 = 1_000;
 
@@ -34,21 +35,38 @@ impl IntoResponse for Lingering {
     }
 }
 
-/// Begins to linger.
-pub async fn answer(host: &Rc<Host>, method: &Method, query: Option<&str>) -> Lingering {
-    if method != Method::GET {
-        let refused = refusal(405, "method_not_allowed", "/v1/linger takes GET");
-        return Lingering::Refused(refused.with("allow", "GET"));
+/// The period of a request to either route, in milliseconds.
+fn period_ms(request: &api::Request) -> Result<u64, Answer> {
+    let (method, body) = if request.path == wake::PATH {
+        ("POST", serde_json::from_slice(&request.body).unwrap_or_default())
+    } else {
+        let seconds = request.query.split('&').find_map(|pair| pair.strip_prefix("seconds="));
+        ("GET", serde_json::json!({ "seconds": seconds.and_then(|it| it.parse::<u64>().ok()) }))
+    };
+    if request.method != method {
+        return Err(
+            refusal(405, "method_not_allowed", &format!("{} takes {method}", request.path)).with("allow", method)
+        );
     }
-    let seconds = query.and_then(|query| query.split('&').find_map(|pair| pair.strip_prefix("seconds=")));
-    let seconds =
-        seconds.and_then(|seconds| seconds.parse().ok()).filter(|seconds| (1..=SECONDS_MAX).contains(seconds));
-    let Some(seconds) = seconds else {
-        let text = format!("say for how long: /v1/linger?seconds=N, with N from 1 to {SECONDS_MAX}");
-        return Lingering::Refused(refusal(400, "bad_request", &text));
+    let accepts_stream =
+        request.headers.iter().any(|(name, value)| name == "accept" && value.contains(wake::STREAM_TYPE));
+    if request.path == wake::PATH && !accepts_stream {
+        // Released keepers cannot read a stream here, and switch to the alias after a 404.
+        let text = format!("on Spin this route responds with a stream: send `accept: {}`", wake::STREAM_TYPE);
+        return Err(refusal(404, "no_such_path", &text));
+    }
+    let invalid = || refusal(400, "bad_request", &format!("`seconds` must be a number from 1 to {SECONDS_MAX}"));
+    wake::period(&body, 1.0..=SECONDS_MAX).map(|period| period.as_millis() as u64).ok_or_else(invalid)
+}
+
+/// Begins to linger.
+pub async fn answer(host: &Rc<Host>, request: &api::Request) -> Lingering {
+    let period_ms = match period_ms(request) {
+        Ok(period_ms) => period_ms,
+        Err(error) => return Lingering::Refused(error),
     };
     let busy = Busy::new(host);
-    let until_ms = now_ms() + seconds * 1_000;
+    let until_ms = now_ms() + period_ms;
     if let Err(refused) = host.begin().await {
         return Lingering::Refused(refused);
     }
@@ -74,7 +92,7 @@ pub async fn answer(host: &Rc<Host>, method: &Method, query: Option<&str>) -> Li
     *response.status_mut() = StatusCode::OK;
     let (name, complete) = (host.replica().name.clone(), host.state.borrow().driver.is_complete());
     let headers = [
-        ("content-type", "application/x-ndjson"),
+        ("content-type", wake::STREAM_TYPE),
         ("dayfly-replica", name.as_str()),
         ("dayfly-complete", if complete { "true" } else { "false" }),
     ];
@@ -110,14 +128,15 @@ impl Host {
 fn line(host: &Host) -> Vec<u8> {
     let status = host.status();
     let state = host.state.borrow();
-    let line = json!({
-        "replica": host.replica().name,
-        "complete": state.driver.is_complete(),
-        "awake_until": state.driver.awake_until_ms(),
-        "filled_ms": state.filled_ms,
-        "root": status["root"],
-        "connected": state.link.as_ref().is_some_and(|link| link.is_ready),
-    });
+    let mut line = WakeStatus {
+        replica: &host.replica().name,
+        complete: state.driver.is_complete(),
+        awake_until: state.driver.awake_until_ms(),
+        filled_ms: state.filled_ms,
+        root: status["root"].as_str(),
+    }
+    .to_json();
+    line["connected"] = state.link.as_ref().is_some_and(|link| link.is_ready).into();
     let mut line = line.to_string().into_bytes();
     line.push(b'\n');
     line

@@ -5,7 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dayfly_host::http::wait::{COMMENT, COMMENT_EVERY, RETRY, Waits, is_not_yet, news};
+use dayfly_host::http::wait::{
+    COMMENT, COMMENT_EVERY, POLL_INTERVAL, RETRY, STREAM_HEADERS, Waits, ends_stream, is_not_yet, news,
+};
 use spin_sdk::http::{IntoResponse, Response, StatusCode, body};
 use spin_sdk::wasip3::http::types;
 use spin_sdk::wit_bindgen::spawn;
@@ -14,9 +16,6 @@ use super::answer::Answer;
 use super::bindings::dayfly::replica::api;
 use super::clock::{now_ms, pause};
 use super::host::{Busy, Host};
-
-/// How often a waiting request looks, in milliseconds.
-const LOOK_MS: u64 = 20;
 
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
@@ -30,7 +29,7 @@ pub async fn answer(host: &Rc<Host>, request: &api::Request, patience: Duration)
         if !is_not_yet(answer.status, &answer.body) || now_ms() >= until_ms {
             return answer;
         }
-        pause(LOOK_MS).await;
+        pause(millis(POLL_INTERVAL)).await;
     }
 }
 
@@ -50,7 +49,7 @@ pub async fn stream(
     let ends_ms = waits.valid_for.map_or(u64::MAX, |left| now_ms().saturating_add(millis(left)));
     let first = host.answer(&request).await;
     // What passes is waited for: a browser that gets another status than 200 never asks again.
-    if is_refused(&first) {
+    if ends_stream(first.status, &first.headers) {
         return Stream::Refused(show(first));
     }
     // What a slow client has not taken is replaced by a newer event, but never by a comment.
@@ -62,7 +61,7 @@ pub async fn stream(
         let _busy = busy;
         let (mut answer, mut last, mut comment_at_ms) = (first, waits.last_event, 0);
         let mut next = RETRY.to_vec();
-        while !told.is_closed() && now_ms() < ends_ms && !is_refused(&answer) {
+        while !told.is_closed() && now_ms() < ends_ms && !ends_stream(answer.status, &answer.headers) {
             if let Some(event) = news(answer.status, &answer.headers, &answer.body, &mut last) {
                 next.extend(event);
             } else if next.is_empty() && waiting.borrow().is_empty() && now_ms() >= comment_at_ms {
@@ -76,12 +75,12 @@ pub async fn stream(
                     return;
                 }
             }
-            pause(LOOK_MS).await;
+            pause(millis(POLL_INTERVAL)).await;
             answer = following.answer(&request).await;
         }
     });
     let mut head = Answer { status: 200, headers: Vec::new(), body: Vec::new() };
-    head = show(head.with("content-type", dayfly_host::http::wait::TYPE).with("cache-control", "no-store"));
+    head = show(STREAM_HEADERS.iter().fold(head, |head, (name, value)| head.with(name, value)));
     let mut response = Response::new(body);
     *response.status_mut() = StatusCode::OK;
     for (name, value) in head.headers {
@@ -90,11 +89,6 @@ pub async fn stream(
         }
     }
     Stream::Begun(response.into_response())
-}
-
-/// A replica that is still being filled may yet get the view that it lacks.
-fn is_refused(answer: &Answer) -> bool {
-    !matches!(answer.status, 200 | 503) && answer.headers.iter().all(|(name, _)| name != "dayfly-complete")
 }
 
 impl IntoResponse for Stream {
