@@ -22,6 +22,7 @@ pub mod platform;
 pub mod process;
 pub mod program;
 pub mod serverless;
+pub mod services;
 pub mod soak;
 pub mod spin;
 pub mod status;

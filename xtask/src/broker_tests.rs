@@ -56,7 +56,7 @@ pub fn run_on(
         broker.announce_to(&mut test);
         nodes.announce_to(&mut test)?;
         // These tests mostly wait, so more of them run at once than there may be cores.
-        run(test.args(["--no-fail-fast", "--", "--test-threads", "4"]).args(filters))
+        run(test.args(["--no-fail-fast", "--", crate::harness::WITH_SERVICES, "--test-threads", "4"]).args(filters))
     });
     outcomes.into_iter().collect()
 }

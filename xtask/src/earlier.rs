@@ -65,7 +65,7 @@ pub fn test(workspace: &Workspace, toolchain: &Toolchain, revisions: &[String]) 
     let component = Component::build(workspace, toolchain)?;
     let mut test = program::cargo_on_hosts(workspace, &component, "test");
     announce_to(&earlier, &mut test)?;
-    command::run(test.args(["--release", "--test", "upgrade"]))
+    command::run(test.args(["--release", "--test", "upgrade", "--", crate::harness::WITH_SERVICES]))
 }
 
 /// The commits that a file of pins names.

@@ -41,5 +41,9 @@ pub fn test(workspace: &Workspace, component: &Component, filter: Option<&str>) 
     let rabbitmq = RabbitMq::start_for_tests(workspace, 0)?;
     let mut test = program::cargo_on_hosts(workspace, component, "test");
     rabbitmq.announce_to(&mut test);
-    command::run(test.args(["--release", "--test", TESTS]).args(filter).env(VARIABLE, garage))
+    command::run(
+        test.args(["--release", "--test", TESTS, "--", crate::harness::WITH_SERVICES])
+            .args(filter)
+            .env(VARIABLE, garage),
+    )
 }

@@ -24,6 +24,10 @@ const LONGEST: [&str; 4] = ["conformance", "restart", "keeper", "keep"];
 const LAST: &str = "mixed";
 /// They need no broker and keep all processors busy. Beside them, replicas over a broker would miss their deadlines.
 const COMPUTING: [&str; 2] = ["experiment", "simulation"];
+/// Runs the tests that `cargo test` skips because they need a service.
+pub const WITH_SERVICES: &str = "--include-ignored";
+/// Skips the ignored functions that are entry points rather than tests.
+const NOT_TESTS: [&str; 5] = ["--exact", "--skip", "saves_until_it_is_killed", "--skip", "random::one_seed"];
 /// The libraries that must be built with overflow checks and debug assertions (see `Cargo.toml`).
 const CHECKED: [&str; 2] = ["dayfly_core", "dayfly_simulation"];
 
@@ -75,6 +79,7 @@ impl TestProgram {
     fn run(&self, environment: [&Command; 2], output: &Path) -> Result<()> {
         let file = File::create(output).with_context(|| format!("cannot write {}", output.display()))?;
         let mut command = Command::new(&self.path);
+        command.arg(WITH_SERVICES).args(NOT_TESTS);
         environment.into_iter().for_each(|of| command::take_environment(&mut command, of));
         // As cargo does it.
         command.current_dir(&self.folder).env("CARGO_MANIFEST_DIR", &self.folder);

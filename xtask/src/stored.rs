@@ -29,7 +29,13 @@ pub fn make(workspace: &Workspace, toolchain: &Toolchain, name: &str, like: &str
     rabbitmq.announce_to(&mut test);
     applications[0].announce_to(&mut test);
     faketime::announce_to(&mut test)?;
-    command::run(test.env(VARIABLE, format!("{name}:{like}")).args(["--release", "--test", "stored"]))?;
+    command::run(test.env(VARIABLE, format!("{name}:{like}")).args([
+        "--release",
+        "--test",
+        "stored",
+        "--",
+        crate::harness::WITH_SERVICES,
+    ]))?;
     // The version that wrote the fixture must pass the tests that later versions will face.
-    command::run(test.env_remove(VARIABLE).args(["--", name]))
+    command::run(test.env_remove(VARIABLE).arg(name))
 }

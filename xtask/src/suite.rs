@@ -225,7 +225,14 @@ impl<'a> Suite<'a> {
             self.step("tests of the parts of Spin's guest", |suite| {
                 let mut test = workspace.cargo();
                 brokers[0].announce_to(&mut test);
-                suite.tests(test.args(["test", "--no-fail-fast", "--package", members::SPIN_GUEST]))
+                suite.tests(test.args([
+                    "test",
+                    "--no-fail-fast",
+                    "--package",
+                    members::SPIN_GUEST,
+                    "--",
+                    harness::WITH_SERVICES,
+                ]))
             })?;
             let (zip, packager) = self.step("package for Lambda", |_| joined(packaging))?;
             platforms = Some(Platforms { packager, zip, application, earlier });

@@ -202,6 +202,7 @@ impl Peer {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn everyone_hears_what_is_for_everyone() {
     let opening = opening("everyone");
     let (mut a, mut b) = (Peer::of(&opening), Peer::of(&called(&opening, "b")));
@@ -218,6 +219,7 @@ fn everyone_hears_what_is_for_everyone() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn one_is_one_inbox_and_tells_when_it_is_gone() {
     let opening = opening("one");
     let (mut a, mut b) = (Peer::of(&opening), Peer::of(&called(&opening, "b")));
@@ -237,6 +239,7 @@ fn one_is_one_inbox_and_tells_when_it_is_gone() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn anyone_is_some_one_who_serves() {
     let opening = opening("anyone");
     let (mut a, _, servers) = Peer::ready(opening.clone());
@@ -286,6 +289,7 @@ fn anyone_is_some_one_who_serves() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn what_does_not_fit_is_refused() {
     let mut opening = opening("full");
     opening.bounds.anyone_bytes = 1_000;
@@ -295,6 +299,7 @@ fn what_does_not_fit_is_refused() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn one_combines_at_a_time_and_another_goes_on() {
     let opening = opening("combiner");
     let (mut a, mut b) = (Peer::of(&opening), Peer::of(&called(&opening, "b")));
@@ -313,6 +318,7 @@ fn one_combines_at_a_time_and_another_goes_on() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn a_dropped_socket_loses_nothing() {
     let opening = opening("dropped");
     let mut a = Peer::of(&opening);
@@ -339,6 +345,7 @@ fn a_dropped_socket_loses_nothing() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn the_later_of_two_takes_the_inbox() {
     let opening = opening("take-over");
     let mut early = Peer::of(&opening);
@@ -366,6 +373,7 @@ fn the_later_of_two_takes_the_inbox() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn the_log_is_read_from_its_beginning_to_its_end() {
     let mut opening = opening("log");
     opening.bounds.log_bytes = 32 << 20;
@@ -400,6 +408,7 @@ fn the_log_is_read_from_its_beginning_to_its_end() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn a_session_that_gives_signs_of_life_is_kept_and_a_silent_one_is_not() {
     let mut opening = opening("alive");
     opening.heartbeat_s = 1;
@@ -431,6 +440,7 @@ fn refused(opening: Opening) -> String {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn a_wrong_password() {
     let mut opening = opening("password");
     opening.address.password = "s3cret".to_owned();
@@ -440,6 +450,7 @@ fn a_wrong_password() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn an_unknown_vhost() {
     let mut opening = opening("vhost");
     opening.address.vhost = "no-such-vhost".to_owned();
@@ -448,6 +459,7 @@ fn an_unknown_vhost() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn queues_that_exist_with_other_settings() {
     let opening = opening("settings");
     Peer::of(&opening).close();
@@ -461,6 +473,7 @@ fn queues_that_exist_with_other_settings() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn a_queue_that_is_deleted_breaks_the_session() {
     let opening = opening("deleted");
     let mut a = Peer::of(&opening);
@@ -476,6 +489,7 @@ fn a_queue_that_is_deleted_breaks_the_session() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn quorum_queues_redeliver_without_limit() {
     let bounds = Bounds { queue_type: QueueType::Quorum, ..Bounds::default() };
     let opening = Opening { bounds, ..opening("quorum") };

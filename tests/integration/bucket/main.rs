@@ -25,6 +25,7 @@ const VISITS: &str = "/v1/data/gcounter/visits";
 const ONLY_CONFIRMED: [&str; 4] = ["--confirm", "stored", "--save-seconds", "0"];
 
 #[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn nodes_that_are_killed_together_lose_no_write_confirmed_as_stored() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");
@@ -41,6 +42,7 @@ fn nodes_that_are_killed_together_lose_no_write_confirmed_as_stored() -> Result<
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn a_local_cluster_that_is_killed_loses_no_write_confirmed_as_stored() -> Result<()> {
     let garage = &Garage::start()?;
     for run in 1..=3 {
@@ -53,6 +55,7 @@ fn a_local_cluster_that_is_killed_loses_no_write_confirmed_as_stored() -> Result
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn functions_that_are_killed_lose_no_write_confirmed_as_stored() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");
@@ -68,6 +71,7 @@ fn functions_that_are_killed_lose_no_write_confirmed_as_stored() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn a_function_stores_a_trigger_write_before_a_long_poll_reveals_it() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");
@@ -91,6 +95,7 @@ fn a_function_stores_a_trigger_write_before_a_long_poll_reveals_it() -> Result<(
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn a_function_stores_before_it_is_frozen_and_does_not_start_without_its_bucket() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");
@@ -106,6 +111,7 @@ fn a_function_stores_before_it_is_frozen_and_does_not_start_without_its_bucket()
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn a_store_that_hangs_hides_unstored_writes_and_catches_up() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = up(garage, &["--confirm", "stored", "--replicas", "1", "--save-seconds", "1"])?;
@@ -132,6 +138,7 @@ fn a_store_that_hangs_hides_unstored_writes_and_catches_up() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn the_bucket_stays_near_one_state_while_clusters_come_and_go() -> Result<()> {
     let garage = &Garage::start()?;
     const VALUE_BYTES: u64 = 50_000;
@@ -154,6 +161,7 @@ fn the_bucket_stays_near_one_state_while_clusters_come_and_go() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn what_is_in_the_bucket_is_sealed_again_with_a_new_key() -> Result<()> {
     let garage = &Garage::start()?;
     let key = || {
@@ -171,6 +179,7 @@ fn what_is_in_the_bucket_is_sealed_again_with_a_new_key() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn a_bucket_that_cannot_be_used_is_named_with_the_reason() -> Result<()> {
     let garage = &Garage::start()?;
     let profile = garage.profile()?;

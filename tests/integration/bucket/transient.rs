@@ -69,6 +69,7 @@ impl FlakyStore {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn a_start_retries() -> Result<()> {
     let store = FlakyStore::start()?;
     count(store.up(&ONLY_CONFIRMED)?.url(), 3)?;
@@ -81,6 +82,7 @@ fn a_start_retries() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn a_start_waits_for_listings_that_take_longer_than_other_requests_may() -> Result<()> {
     let store = FlakyStore::start()?;
     count(store.up(&ONLY_CONFIRMED)?.url(), 3)?;
@@ -91,6 +93,7 @@ fn a_start_waits_for_listings_that_take_longer_than_other_requests_may() -> Resu
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn a_stored_write_retries() -> Result<()> {
     let store = FlakyStore::start()?;
     let cluster = store.up(&ONLY_CONFIRMED)?;
@@ -103,6 +106,7 @@ fn a_stored_write_retries() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn a_periodic_save_retries_while_the_replica_stays_ready() -> Result<()> {
     let store = FlakyStore::start()?;
     let cluster = store.up(&["--save-seconds", "0.1"])?;
@@ -120,6 +124,7 @@ fn a_periodic_save_retries_while_the_replica_stays_ready() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn a_shutdown_retries() -> Result<()> {
     let store = FlakyStore::start()?;
     let cluster = store.up(&["--save-seconds", "0"])?;
@@ -130,6 +135,7 @@ fn a_shutdown_retries() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn a_node_that_keeps_its_inbox_retries_for_longer_than_a_freeze() -> Result<()> {
     let (store, cluster) = (FlakyStore::start()?, fresh_cluster("bucket"));
     let node = Node::start_apart(store.program()?, &cluster, "a", &["--keep", "--save-seconds", "0"])?;
@@ -142,6 +148,7 @@ fn a_node_that_keeps_its_inbox_retries_for_longer_than_a_freeze() -> Result<()> 
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn a_function_retries_its_start_a_stored_write_and_the_save_before_a_freeze() -> Result<()> {
     let (store, cluster) = (FlakyStore::start()?, fresh_cluster("bucket"));
     for (visits, confirm) in [(1, "stored"), (2, "broker")] {
@@ -162,6 +169,7 @@ fn a_function_retries_its_start_a_stored_write_and_the_save_before_a_freeze() ->
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn an_outage_that_outlasts_the_deadline_is_reported_with_its_cause() -> Result<()> {
     let store = FlakyStore::start()?;
     let cluster = store.up(&ONLY_CONFIRMED)?;
@@ -175,6 +183,7 @@ fn an_outage_that_outlasts_the_deadline_is_reported_with_its_cause() -> Result<(
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn a_permanent_failure_is_not_retried() -> Result<()> {
     let store = FlakyStore::start()?;
     store.proxy.inject("", [Fault::Status(403, "AccessDenied")]);

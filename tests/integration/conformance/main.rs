@@ -16,12 +16,15 @@ use dayfly_tests::matrix::{self, Matrix, Outcome};
 use dayfly_tests::native::NativeRunner;
 use dayfly_tests::node::NodeRunner;
 use dayfly_tests::program::ProgramRunner;
+use dayfly_tests::services;
 use dayfly_tests::spin::SpinRunner;
 use dayfly_tests::stepped::SteppedRunner;
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 
 /// The runners to play on, with commas between them; without it, all.
 const RUNNERS_VARIABLE: &str = "DAYFLY_TEST_RUNNERS";
+/// The runners that need no service.
+const SELF_CONTAINED: [&str; 4] = ["core", "component", "native", "program"];
 
 fn main() -> Result<()> {
     let mut arguments = Arguments::from_args();
@@ -54,6 +57,10 @@ fn main() -> Result<()> {
     let matrix = Arc::new(Matrix::new(scenarios.len(), runners.len()));
     let mut trials = Vec::new();
     for (runner_at, runner) in runners.iter().enumerate() {
+        if !services::are_requested(&arguments) && !SELF_CONTAINED.contains(&runner.name()) {
+            trials.push(services::skipped(runner.name(), "RabbitMQ and the packaged hosts"));
+            continue;
+        }
         for (scenario_at, scenario) in scenarios.iter().enumerate() {
             let is_here = |known: &&Difference| known.runner == runner.name() && known.scenario == scenario.name;
             let known = differences.iter().find(is_here).cloned();

@@ -91,6 +91,7 @@ fn a_cluster_whose_replicas_come_and_go_passes() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn nodes_over_rabbitmq_pass() -> Result<()> {
     let cluster = fresh_cluster("deployment");
     let nodes = ["one", "two"].map(|name| Node::start(&cluster, name, &[]));
@@ -101,6 +102,7 @@ fn nodes_over_rabbitmq_pass() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn functions_pass() -> Result<()> {
     // A request to a function that is still awake after another takes one more environment; so few are enough.
     let variables = vec![("DAYFLY_LINGER".to_owned(), "0.2".to_owned())];
@@ -112,6 +114,7 @@ fn functions_pass() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn an_application_for_spin_passes() -> Result<()> {
     let state = StateFolder::new()?;
     let application = Application::start(application::Platform::Ours, &fresh_cluster("deployment"), &state, &[])?;

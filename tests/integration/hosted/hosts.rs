@@ -188,6 +188,7 @@ fn on_a_local_cluster_whose_log_shows_no_secret_of_a_call() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn on_a_node_which_counts_it_all() -> Result<()> {
     let (hooks, folder) = (Hooks::start()?, StateFolder::new()?);
     let (mut command, file) = (program(&folder)?, folder.state().join("dayfly.toml"));
@@ -204,6 +205,7 @@ fn on_a_node_which_counts_it_all() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn an_invocation_without_credentials_fails_and_says_so() -> Result<()> {
     let (hook, folder) = (Hook::start()?, StateFolder::new()?);
     let cluster = Process::listening_apart(program(&folder)?, &[&UP[..], &["--trigger-hosts", &hook.host()]].concat())?;
@@ -218,6 +220,7 @@ fn an_invocation_without_credentials_fails_and_says_so() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_bad_entry_of_the_list_stops_the_start() -> Result<()> {
     const BAD: &str = "127.0.0.1:99999";
     let folder = StateFolder::new()?;
@@ -242,6 +245,7 @@ fn function(hosts: &str, linger: &str, seconds: u64) -> Result<(Platform, Front)
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn on_a_function() -> Result<()> {
     let hooks = Hooks::start()?;
     // One stays awake, as with a keeper: an environment that starts while all others are frozen would lack what was written.
@@ -250,6 +254,7 @@ fn on_a_function() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_function_stays_awake_for_a_call() -> Result<()> {
     for linger in ["quiet", "0"] {
         let hook = Hook::start()?;
@@ -269,6 +274,7 @@ fn application(state: &StateFolder, hosts: &str, variables: &[(&str, &str)]) -> 
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn on_an_application_for_spin() -> Result<()> {
     let (hooks, state) = (Hooks::start()?, StateFolder::new()?);
     let names = KEYS.map(|(name, _)| name.to_lowercase());
@@ -279,6 +285,7 @@ fn on_an_application_for_spin() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn an_instance_on_spin_stays_awake_for_a_call_and_says_which_spin_forbids() -> Result<()> {
     let (hooks, state) = (Hooks::start()?, StateFolder::new()?);
     let application = application(&state, &hooks.listed(), &[("trigger_address", &hooks.first.host())])?;
@@ -296,6 +303,7 @@ fn a_write_that_reaches_two_replicas_of_a_local_cluster_at_once_counts_once() ->
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_write_that_reaches_several_hosts_at_once_counts_once() -> Result<()> {
     let (cluster, state) = (fresh_cluster("repeats"), StateFolder::new()?);
     // Each host delays its frames, so the others apply the request too, even after a cold start.

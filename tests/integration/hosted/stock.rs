@@ -39,6 +39,7 @@ fn buy(url: &str, is_doomed: bool, sold: &AtomicU64) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn no_more_than_the_stock_is_sold_while_one_node_is_stopped_and_one_is_killed() -> Result<()> {
     let cluster = fresh_cluster("stock");
     let start = |name| Node::start(&cluster, name, &[]).and_then(|node| node.await_ready().map(|()| node));

@@ -106,6 +106,7 @@ fn names(platform: &Platform) -> BTreeSet<String> {
 /// Of what is kept on a platform that takes every environment at an age, nothing is lost; see `tests/README.md` for the
 /// variables that make it longer.
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_value_outlives_every_environment_that_ever_held_it() -> Result<()> {
     let lasts = Duration::from_secs(seconds("DAYFLY_KEEPER_LASTS", 60)?);
     let woken = seconds("DAYFLY_KEEPER_SECONDS", 5)?;
@@ -177,6 +178,7 @@ fn a_value_outlives_every_environment_that_ever_held_it() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn functions_and_native_replicas_are_one_cluster() -> Result<()> {
     const FUNCTIONS: usize = 3;
     let cluster = fresh_cluster("mixed");

@@ -57,6 +57,7 @@ fn fill(function: &Function) -> Result<Value> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_function_reads_and_writes_and_says_where_it_is() -> Result<()> {
     let function = Function::start(&fresh_cluster("lambda"), &[("DAYFLY_ZONE", "z1")])?;
     ensure!(function.get("/v1/data/gset/k")?.status == 404);
@@ -79,6 +80,7 @@ fn a_function_reads_and_writes_and_says_where_it_is() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_function_waits_for_a_change_and_tells_it_as_an_event() -> Result<()> {
     let cluster = fresh_cluster("lambda");
     let node = Node::start(&cluster, "writer", &[])?;
@@ -119,6 +121,7 @@ fn a_function_waits_for_a_change_and_tells_it_as_an_event() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn an_answer_does_not_wait_for_the_lingering() -> Result<()> {
     // Longer than all waits of this test: had the answer waited for it, the platform would have stopped the process.
     let cluster = fresh_cluster("lambda");
@@ -132,6 +135,7 @@ fn an_answer_does_not_wait_for_the_lingering() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_quiet_function_is_frozen_long_before_its_deadline_and_holds_nothing_then() -> Result<()> {
     let cluster = fresh_cluster("lambda");
     let function = Function::start(&cluster, &[("DAYFLY_LINGER", "quiet:0.2")])?;
@@ -151,6 +155,7 @@ fn a_quiet_function_is_frozen_long_before_its_deadline_and_holds_nothing_then() 
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn lingering_for_no_time_freezes_after_the_answer() -> Result<()> {
     let function = Function::start(&fresh_cluster("lambda"), &[("LINGER", "0")])?;
     ensure!(function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?.value()? == json!(["x"]));
@@ -160,6 +165,7 @@ fn lingering_for_no_time_freezes_after_the_answer() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_value_survives_freeze_thaw_and_kill() -> Result<()> {
     let cluster = fresh_cluster("lambda");
     let first = Function::start(&cluster, &[])?;
@@ -186,6 +192,7 @@ fn a_value_survives_freeze_thaw_and_kill() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_function_that_was_frozen_until_the_broker_gave_it_up_connects_anew() -> Result<()> {
     let cluster = fresh_cluster("lambda");
     // With a shorter one, a busy machine loses connections by itself.
@@ -203,6 +210,7 @@ fn a_function_that_was_frozen_until_the_broker_gave_it_up_connects_anew() -> Res
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_wake_is_cut_to_the_deadline_and_said_as_it_is() -> Result<()> {
     let cluster = fresh_cluster("lambda");
     let broker = broker_url()?;
@@ -241,6 +249,7 @@ fn a_wake_is_cut_to_the_deadline_and_said_as_it_is() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn an_unknown_event_is_told_what_is_accepted() -> Result<()> {
     let function = Function::start(&fresh_cluster("lambda"), &[])?;
     let Outcome::Error(kind, message) = function.invoke(json!({"hello": 1}))? else { anyhow::bail!("an answer") };
@@ -252,6 +261,7 @@ fn an_unknown_event_is_told_what_is_accepted() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_bad_environment_is_reported_before_the_first_event() -> Result<()> {
     let limit = Duration::from_secs(10);
     for (variables, name, bound) in [
@@ -268,6 +278,7 @@ fn a_bad_environment_is_reported_before_the_first_event() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn without_a_broker_requests_are_refused_until_there_is_one() -> Result<()> {
     let held = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let away: SocketAddr = held.local_addr()?;
@@ -294,6 +305,7 @@ fn without_a_broker_requests_are_refused_until_there_is_one() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn what_an_event_source_took_from_a_queue_is_taken_in() -> Result<()> {
     let cluster = fresh_cluster("lambda");
     // Hears what everyone is told, as a queue would that is bound to the exchange for an event source.
@@ -340,6 +352,7 @@ fn what_an_event_source_took_from_a_queue_is_taken_in() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn functions_that_are_frozen_most_of_the_time_converge() -> Result<()> {
     const FUNCTIONS: usize = 10;
     let cluster = fresh_cluster("lambda");
@@ -367,6 +380,7 @@ fn functions_that_are_frozen_most_of_the_time_converge() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn an_environment_that_is_told_to_end_says_farewell_and_leaves_no_inbox() -> Result<()> {
     let cluster = fresh_cluster("farewell");
     let other = Function::start(&cluster, &[])?;

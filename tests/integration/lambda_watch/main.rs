@@ -22,6 +22,7 @@ fn run(test: impl FnOnce() -> Result<()>) {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn what_is_written_by_the_url_of_one_environment_is_read_by_invoking_another() {
     run(|| {
         let emulator = Emulator::start(&fresh_cluster("watch"))?;
@@ -44,6 +45,7 @@ fn what_is_written_by_the_url_of_one_environment_is_read_by_invoking_another() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_packaged_function_and_a_native_replica_are_one_cluster() {
     run(|| {
         let emulator = Emulator::start(&fresh_cluster("watch"))?;
@@ -69,6 +71,7 @@ fn a_packaged_function_and_a_native_replica_are_one_cluster() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn an_unknown_event_is_told_what_is_accepted() {
     run(|| {
         let emulator = Emulator::start(&fresh_cluster("watch"))?;

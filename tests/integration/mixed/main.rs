@@ -12,6 +12,7 @@ use dayfly_tests::soak::settings::Settings;
 const SEED: u64 = 6;
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn twelve_replicas_of_three_hosts_come_to_agree_on_what_the_oracle_knows() -> Result<()> {
     let settings = Settings::short(SEED);
     let report = run(&settings, &AtomicBool::new(false), &mut |_| {})?;

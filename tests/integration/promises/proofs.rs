@@ -82,7 +82,8 @@ fn has_test(text: &str, name: &str) -> bool {
     let above = lines[..at].iter().rev();
     let attributes: Vec<_> = above.take_while(|line| line.starts_with("#[") || line.starts_with("//")).collect();
     let is_test = attributes.iter().any(|line| line.starts_with("#[test]") || line.starts_with("#[tokio::test"));
-    is_test && !attributes.iter().any(|line| line.starts_with("#[ignore"))
+    // xtask runs those that need a service.
+    is_test && !attributes.iter().any(|line| line.starts_with("#[ignore") && !line.starts_with("#[ignore = \"needs "))
 }
 
 #[cfg(test)]

@@ -81,6 +81,7 @@ fn fill(node: &Node, prefix: &str, count: usize, bytes: usize) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn a_replica_frozen_for_longer_than_the_heartbeat_goes_on_where_it_was() {
     run(|| {
         let cluster = fresh_cluster("heartbeat");
@@ -110,6 +111,7 @@ fn a_replica_frozen_for_longer_than_the_heartbeat_goes_on_where_it_was() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn a_newcomer_is_filled_though_its_server_and_then_itself_is_killed_in_the_midst() {
     run(|| {
         let cluster = fresh_cluster("midrepair");
@@ -145,6 +147,7 @@ fn a_newcomer_is_filled_though_its_server_and_then_itself_is_killed_in_the_midst
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn more_than_an_awake_period_can_bring_comes_over_several_and_from_several_peers() {
     run(|| {
         const ENTRIES: usize = 200;
@@ -187,6 +190,7 @@ fn more_than_an_awake_period_can_bring_comes_over_several_and_from_several_peers
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn what_a_full_inbox_drops_is_repaired() {
     run(|| {
         let cluster = fresh_cluster("overflow");
@@ -202,6 +206,7 @@ fn what_a_full_inbox_drops_is_repaired() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn two_thousand_confirmed_writes_survive_the_kill_of_two_thirds_at_once() {
     run(|| {
         let cluster = fresh_cluster("twothirds");
@@ -239,6 +244,7 @@ fn two_thousand_confirmed_writes_survive_the_kill_of_two_thirds_at_once() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn with_many_awake_the_combiner_carries_the_writes_and_its_death_loses_none() {
     run(|| {
         let cluster = fresh_cluster("combining");
@@ -268,6 +274,7 @@ fn with_many_awake_the_combiner_carries_the_writes_and_its_death_loses_none() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn when_all_are_dead_the_log_brings_everything_back() {
     run(|| {
         let cluster = fresh_cluster("log");
@@ -295,6 +302,7 @@ fn when_all_are_dead_the_log_brings_everything_back() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn a_folder_of_checkpoints_brings_everything_back() {
     run(|| {
         let cluster = fresh_cluster("data");
@@ -315,6 +323,7 @@ fn a_folder_of_checkpoints_brings_everything_back() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn a_replica_thawed_after_the_retention_starts_anew_and_its_queue_was_gone() {
     run(|| {
         let cluster = fresh_cluster("stale");
@@ -338,6 +347,7 @@ fn a_replica_thawed_after_the_retention_starts_anew_and_its_queue_was_gone() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn no_queue_of_a_dead_replica_outlives_its_expiry() {
     run(|| {
         let cluster = fresh_cluster("hygiene");
@@ -358,6 +368,7 @@ fn no_queue_of_a_dead_replica_outlives_its_expiry() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn quorum_queues_keep_confirmed_writes_when_the_writer_and_the_combiner_are_killed() -> Result<()> {
     let cluster = fresh_cluster("quorum");
     // The first consumer of the combiner queue is the active one.
@@ -374,6 +385,7 @@ fn quorum_queues_keep_confirmed_writes_when_the_writer_and_the_combiner_are_kill
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn the_doctors_advice_fixes_a_quorum_queue_with_a_finite_delivery_limit() -> Result<()> {
     let cluster = fresh_cluster("quorum");
     let queue = format!("dayfly.{cluster}.anyone");

@@ -21,36 +21,43 @@ const PATIENCE: Duration = Duration::from_secs(120);
 static BROKER: Mutex<()> = Mutex::new(());
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn a_broker_restarted_under_load_loses_no_confirmed_write() {
     run(restart);
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn a_broker_that_lost_its_disk_is_made_anew_by_those_that_live() {
     run(lost_disk);
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn a_replica_that_thaws_after_a_newcomer_made_a_new_log_fills_it() {
     run(lost_disk_and_newcomer);
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn a_replica_that_starts_from_its_folder_after_a_newcomer_made_a_new_log_fills_it() {
     run(new_log_and_folder);
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn while_the_broker_is_short_of_memory_reads_are_answered_and_writes_wait() {
     run(alarm);
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn a_node_that_ends_right_after_an_outage_sends_what_it_accepted() {
     run(outage_before_the_end);
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test --all"]
 fn a_write_that_waits_in_the_broker_outlasts_an_outage_beyond_the_retention() {
     run(long_outage);
 }

@@ -51,6 +51,7 @@ fn await_value(url: &str, value: u64) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn all_hosts_form_a_sealed_cluster_whose_log_shows_no_data() -> Result<()> {
     let (cluster, state) = (fresh_cluster("sealed"), StateFolder::new()?);
     let node = node(&cluster, "a", OLD, &["--log-mib", "16"])?;
@@ -70,6 +71,7 @@ fn all_hosts_form_a_sealed_cluster_whose_log_shows_no_data() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn keys_are_introduced_and_rotated_without_a_stop() -> Result<()> {
     let (cluster, logged) = (fresh_cluster("rotation"), ["--log-mib", "16"]);
     let (mut running, mut writes) = (node(&cluster, "first", "none", &logged)?, 0);
@@ -99,6 +101,7 @@ fn keys_are_introduced_and_rotated_without_a_stop() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_newcomer_with_another_key_says_so_and_takes_no_write() -> Result<()> {
     for [theirs, own] in [[OLD, NEW], [OLD, "none"], ["none", OLD]] {
         let cluster = fresh_cluster("other_key");
@@ -112,6 +115,7 @@ fn a_newcomer_with_another_key_says_so_and_takes_no_write() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_folder_is_sealed_again_at_a_start_and_refused_without_its_key() -> Result<()> {
     let folder = StateFolder::new()?;
     let up = format!("up --json --listen 127.0.0.1:0 --data {} --cluster-keys", folder.state().display());
@@ -133,6 +137,7 @@ fn a_folder_is_sealed_again_at_a_start_and_refused_without_its_key() -> Result<(
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_store_of_spin_is_sealed_again_and_refused_without_its_key() -> Result<()> {
     let (cluster, state) = (fresh_cluster("sealed_store"), StateFolder::new()?);
     let start = |keys: &str| Application::start(Platform::Ours, &cluster, &state, &[("cluster_keys", keys)]);
@@ -153,6 +158,7 @@ fn a_store_of_spin_is_sealed_again_and_refused_without_its_key() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn spin_reaches_the_broker_by_tls_if_it_trusts_the_certificate() -> Result<()> {
     let (cluster, state) = (fresh_cluster("tls"), StateFolder::new()?);
     let (url, authority) =

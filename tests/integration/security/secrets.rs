@@ -15,6 +15,7 @@ use crate::{ask, printed, run};
 const BEYOND_LOOPBACK: &str = "--listen 192.0.2.1:8080";
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn listening_beyond_loopback_without_a_key_is_warned_of() -> Result<()> {
     let keyed = format!("--token-keys {}", printed("token key")?);
     for command in ["up".to_owned(), format!("doctor --broker {}", broker_url()?)] {
@@ -27,6 +28,7 @@ fn listening_beyond_loopback_without_a_key_is_warned_of() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn no_command_prints_a_secret_whether_it_is_well_formed_or_not() -> Result<()> {
     let (mut chance, folder) = (Chance::new(24), StateFolder::new()?);
     let (file, nobody) = (folder.state().join("dayfly.toml"), dayfly_test_support::port::free_port()?);
@@ -54,6 +56,7 @@ fn no_command_prints_a_secret_whether_it_is_well_formed_or_not() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn logs_and_answers_show_no_key_token_or_ticket() -> Result<()> {
     let (key, sealing, folder) = (printed("token key")?, printed("token key cluster")?, StateFolder::new()?);
     let (log, mut command) = (folder.state().join("log"), Command::new(program_file()?));

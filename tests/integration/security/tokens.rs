@@ -153,6 +153,7 @@ fn waits_end_with_their_token(url: &str, keys: &Keys) -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_node_asks_for_tokens() -> Result<()> {
     let keys = Keys::new()?;
     let node = Node::start(&fresh_cluster("tokens"), "a", &["--token-keys", &keys.setting])?;
@@ -164,6 +165,7 @@ fn a_node_asks_for_tokens() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_function_asks_for_tokens() -> Result<()> {
     let keys = Keys::new()?;
     let variables = [("DAYFLY_TOKEN_KEYS", &*keys.setting), ("DAYFLY_LINGER", "0")];
@@ -174,6 +176,7 @@ fn a_function_asks_for_tokens() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn an_application_for_spin_asks_for_tokens() -> Result<()> {
     let (keys, state) = (Keys::new()?, StateFolder::new()?);
     let variables = [("token_keys", &*keys.setting), ("allow_origin", SHOP)];

@@ -20,6 +20,7 @@ const ADS: &str = "/v1/data/orset/ads";
 const SHOWN: &str = "/v1/data/gcounter/shown";
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_confirmed_write_is_stored_with_the_trigger_write_before_it() -> Result<()> {
     on_each_platform(|deployment| {
         let application = deployment.start("5")?;
@@ -32,6 +33,7 @@ fn a_confirmed_write_is_stored_with_the_trigger_write_before_it() -> Result<()> 
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_trigger_write_is_stored_before_a_long_poll_reveals_it() -> Result<()> {
     on_each_platform(|deployment| {
         let application = deployment.start("4")?;
@@ -43,6 +45,7 @@ fn a_trigger_write_is_stored_before_a_long_poll_reveals_it() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_confirmed_decrement_is_stored_with_its_lease() -> Result<()> {
     on_each_platform(|deployment| {
         const SEATS: &str = "/v1/data/bcounter/seats";
@@ -56,6 +59,7 @@ fn a_confirmed_decrement_is_stored_with_its_lease() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_confirmed_write_is_stored_with_the_earlier_writes_of_an_inherited_writer() -> Result<()> {
     on_each_platform(|deployment| {
         let application = deployment.start("10000")?;
@@ -75,6 +79,7 @@ fn a_confirmed_write_is_stored_with_the_earlier_writes_of_an_inherited_writer() 
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn writes_of_peers_are_stored_before_a_read_reveals_them() -> Result<()> {
     on_each_platform(|deployment| {
         let node = deployment.node()?;
@@ -98,6 +103,7 @@ fn writes_of_peers_are_stored_before_a_read_reveals_them() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_write_of_a_peer_is_stored_before_a_stream_reveals_it() -> Result<()> {
     on_each_platform(|deployment| {
         let (node, application) = (deployment.node()?, deployment.start("128")?);
@@ -116,6 +122,7 @@ fn a_write_of_a_peer_is_stored_before_a_stream_reveals_it() -> Result<()> {
 
 /// Only on the emulator, whose store can be made to fail by moving its directory.
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn while_the_store_fails_no_read_reveals_an_unstored_write() -> Result<()> {
     let deployment = Deployment::new(Platform::Ours)?;
     let application = Application::start_in_cluster(

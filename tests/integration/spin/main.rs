@@ -81,6 +81,7 @@ fn settle(applications: &[&Application], nodes: &[&Node]) -> Result<String> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn an_application_tells_changes_as_they_come() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let state = StateFolder::new()?;
@@ -115,6 +116,7 @@ fn an_application_tells_changes_as_they_come() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn pages_on_the_web_are_kept_out_of_an_application_on_this_machine() -> Result<()> {
     let state = StateFolder::new()?;
     let application = start(&fresh_cluster("spin"), &state, &[("allow_origin", "https://shop.example")])?;
@@ -138,6 +140,7 @@ fn pages_on_the_web_are_kept_out_of_an_application_on_this_machine() -> Result<(
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn applications_and_native_replicas_of_one_broker_are_one_cluster_of_the_same_component() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let first_node = Node::start(&cluster, "first", &[])?;
@@ -183,6 +186,7 @@ fn applications_and_native_replicas_of_one_broker_are_one_cluster_of_the_same_co
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn what_was_written_survives_all_instances_and_the_platform() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let state = StateFolder::new()?;
@@ -219,6 +223,7 @@ fn what_was_written_survives_all_instances_and_the_platform() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn many_requests_at_once_are_answered_by_several_replicas_and_none_is_lost() -> Result<()> {
     const CLIENTS: usize = 32;
     const REQUESTS: usize = 20;
@@ -252,6 +257,7 @@ fn many_requests_at_once_are_answered_by_several_replicas_and_none_is_lost() -> 
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_linger_request_keeps_one_instance_and_without_it_each_ends() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let state = StateFolder::new()?;
@@ -281,6 +287,7 @@ fn a_linger_request_keeps_one_instance_and_without_it_each_ends() -> Result<()> 
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn without_the_broker_reads_are_answered_and_writes_as_far_as_was_asked_for() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let line = line_to_broker()?;
@@ -325,6 +332,7 @@ fn without_the_broker_reads_are_answered_and_writes_as_far_as_was_asked_for() ->
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn an_instance_passes_on_what_another_could_only_store_during_an_outage() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let line = line_to_broker()?;
@@ -350,6 +358,7 @@ fn an_instance_passes_on_what_another_could_only_store_during_an_outage() -> Res
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_wrong_setting_is_told_by_the_name_of_its_variable() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let (url, address) = (broker_url()?, broker_address(&broker_url()?)?);
@@ -386,6 +395,7 @@ fn a_wrong_setting_is_told_by_the_name_of_its_variable() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_log_that_is_turned_on_later_gets_what_the_store_has() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let state = StateFolder::new()?;
@@ -403,6 +413,7 @@ fn a_log_that_is_turned_on_later_gets_what_the_store_has() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn no_inbox_of_an_instance_outlives_it_for_long() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let states = [StateFolder::new()?, StateFolder::new()?];
@@ -430,6 +441,7 @@ fn no_inbox_of_an_instance_outlives_it_for_long() -> Result<()> {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn the_manifest_passes_on_what_it_declares_and_is_of_this_component() -> Result<()> {
     let folder = env::var("DAYFLY_SPIN_PACKAGE").context("run the tests by `cargo xtask test --all`")?;
     for folder in [Path::new(&folder).to_owned(), Path::new(&folder).with_file_name("dayfly-spin-4.0")] {

@@ -12,6 +12,7 @@ use dayfly_tests::node::{Node, fresh_cluster};
 use serde_json::json;
 
 #[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_restart_of_the_broker_loses_nothing() -> Result<()> {
     let cluster = fresh_cluster("spinrestart");
     let node = Node::start(&cluster, "node", &[])?;

@@ -59,7 +59,7 @@ pub fn run_at(test: &str, manifest: &Manifest, moments: &[Moment], body: impl Fn
     for moment in moments {
         let offset_s = (i128::from(moment.time_ms(manifest)) - i128::from(system_now_ms())) / 1_000;
         let output = Command::new(env::current_exe()?)
-            .args(["--exact", test])
+            .args(["--include-ignored", "--exact", test])
             .env(MOMENT_VARIABLE, format!("{moment:?}"))
             .env("LD_PRELOAD", &library)
             .env("FAKETIME", format!("{offset_s:+}"))

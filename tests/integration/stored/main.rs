@@ -17,6 +17,7 @@ use std::env;
 use std::process::ExitCode;
 
 use anyhow::Result;
+use dayfly_tests::services;
 use libtest_mimic::{Arguments, Failed, Trial};
 
 use crate::clock::Moment;
@@ -27,6 +28,13 @@ const MAKE_VARIABLE: &str = "DAYFLY_STORE";
 
 fn main() -> ExitCode {
     let arguments = Arguments::from_args();
+    if !services::are_requested(&arguments) {
+        return libtest_mimic::run(
+            &arguments,
+            vec![services::skipped("stored", "RabbitMQ, libfaketime and the Spin package")],
+        )
+        .exit_code();
+    }
     let trials = match env::var(MAKE_VARIABLE) {
         Ok(names) => make::fixtures(&names).map(|fixtures| fixtures.iter().flat_map(making).collect()),
         Err(_) => Fixture::all().map(|fixtures| fixtures.iter().flat_map(opening).collect()),

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::thread;
 
 use anyhow::{Result, anyhow};
+use dayfly_tests::services;
 use libtest_mimic::{Arguments, Failed, Trial};
 
 use crate::cluster::Side;
@@ -25,6 +26,13 @@ fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
     // Replicas wait more than they work.
     arguments.test_threads.get_or_insert(4);
+    if !services::are_requested(&arguments) {
+        return libtest_mimic::run(
+            &arguments,
+            vec![services::skipped("upgrade", "the components of earlier releases")],
+        )
+        .exit_code();
+    }
     let trials = match all_trials() {
         Ok(trials) => trials,
         // Not silence: a suite without these tests must not pass.

@@ -49,6 +49,7 @@ async fn publish_in_vain(peer: &mut Peer, frame: Frame) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn what_is_published_during_an_alarm_is_confirmed_once_it_has_ended() {
     let _storm = BROKER.write().await;
     let cluster = Cluster::amid_storms("alarm", |config| config.log_bytes = 16 << 20);
@@ -87,6 +88,7 @@ async fn what_is_published_during_an_alarm_is_confirmed_once_it_has_ended() {
 
 /// What is acknowledged is what gives the broker room again.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn who_publishes_in_vain_acknowledges_all_the_same() {
     const MORE: usize = 10;
     let _storm = BROKER.write().await;

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use crate::rig::{Cluster, PATIENCE, one};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn an_inbox_keeps_what_comes_while_nobody_is_attached() {
     let cluster = Cluster::new("detach").await;
     let (mut a, b) = (cluster.attach("a").await, cluster.attach("b").await);
@@ -23,6 +24,7 @@ async fn an_inbox_keeps_what_comes_while_nobody_is_attached() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn what_was_handed_over_before_the_end_of_a_link_is_sent() {
     let cluster = Cluster::new("flush").await;
     let (mut a, b) = (cluster.attach("a").await, cluster.attach("b").await);
@@ -35,6 +37,7 @@ async fn what_was_handed_over_before_the_end_of_a_link_is_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn what_a_dropped_link_had_not_acknowledged_comes_again() {
     let cluster = Cluster::new("drop").await;
     let (mut a, mut b) = (cluster.attach("a").await, cluster.attach("b").await);
@@ -53,6 +56,7 @@ async fn what_a_dropped_link_had_not_acknowledged_comes_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn who_retires_takes_its_inbox_with_it() {
     let cluster = Cluster::new("retire").await;
     let (mut a, b) = (cluster.attach("a").await, cluster.attach("b").await);
@@ -63,6 +67,7 @@ async fn who_retires_takes_its_inbox_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn a_full_inbox_drops_its_oldest_and_confirms() {
     let cluster = Cluster::with("overflow", |config| config.inbox_bytes = 1_000).await;
     let (mut a, b) = (cluster.attach("a").await, cluster.attach("b").await);
@@ -77,6 +82,7 @@ async fn a_full_inbox_drops_its_oldest_and_confirms() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn an_inbox_vanishes_when_unused_for_the_retention() {
     let cluster = Cluster::new("expiry").await;
     let mut a = cluster.attach("a").await;
@@ -97,6 +103,7 @@ async fn an_inbox_vanishes_when_unused_for_the_retention() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn the_later_of_two_links_has_the_inbox() {
     let cluster = Cluster::new("take-over").await;
     let mut a = cluster.attach("a").await;
@@ -121,6 +128,7 @@ async fn the_later_of_two_links_has_the_inbox() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn an_earlier_link_that_does_not_listen_gets_nothing_more() {
     let cluster = Cluster::new("deaf").await;
     let mut a = cluster.attach("a").await;
@@ -136,6 +144,7 @@ async fn an_earlier_link_that_does_not_listen_gets_nothing_more() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn many_links_share_few_connections() {
     let cluster = Cluster::new("many").await;
     let mut peers = Vec::new();

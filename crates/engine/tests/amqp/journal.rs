@@ -23,6 +23,7 @@ async fn read(cluster: &Cluster) -> Vec<Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn a_cluster_without_a_log_says_so() {
     let cluster = Cluster::new("log-none").await;
     let Err(BrokerError::Refused(reason)) = cluster.broker.read_log().await else { panic!("there is no log") };
@@ -30,6 +31,7 @@ async fn a_cluster_without_a_log_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn the_log_is_read_in_order_to_its_end_and_again() {
     let cluster = Cluster::with("log", |config| config.log_bytes = LOG_BYTES).await;
     assert!(read(&cluster).await.is_empty());
@@ -62,6 +64,7 @@ async fn the_log_is_read_in_order_to_its_end_and_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn a_reader_ends_at_what_was_there_when_it_was_opened() {
     let cluster = Cluster::with("log-end", |config| config.log_bytes = LOG_BYTES).await;
     let mut a = cluster.attach("a").await;

@@ -32,6 +32,7 @@ impl Trial {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn quorum_queues_outlive_a_node_and_the_doctor_names_what_classic_ones_miss() {
     let controls: Vec<PathBuf> = std::env::split_paths(&told("DAYFLY_TEST_RABBITMQ_NODES")).collect();
     let (classic, quorum) = (Trial::new(QueueType::Classic), Trial::new(QueueType::Quorum));

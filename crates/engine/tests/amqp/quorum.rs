@@ -14,6 +14,7 @@ use crate::rig::{Cluster, control, url};
 const RETENTION_MS: u64 = 7_200_000;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn messages_are_redelivered_without_limit() {
     let cluster = quorum_cluster().await;
     let mut peer = cluster.attach("a").await;
@@ -34,6 +35,7 @@ async fn messages_are_redelivered_without_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn the_previous_release_can_redeclare_new_queues() {
     let cluster = quorum_cluster().await;
     cluster.attach_for("a", RETENTION_MS).await.link.detach().await;
@@ -48,6 +50,7 @@ async fn the_previous_release_can_redeclare_new_queues() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn existing_queues_attach_and_the_doctor_flags_a_finite_limit_until_they_are_deleted() {
     let connection = connect().await;
     for limit in [DeliveryLimit::MinusOne, DeliveryLimit::Unset] {
@@ -77,6 +80,7 @@ async fn existing_queues_attach_and_the_doctor_flags_a_finite_limit_until_they_a
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn a_policy_that_rejects_publishes_is_reported_by_the_doctor_and_the_link() {
     let cluster =
         Cluster::with("overflow", |config| (config.queue_type, config.inbox_bytes) = (QueueType::Quorum, 1 << 20))

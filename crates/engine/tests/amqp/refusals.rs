@@ -31,6 +31,7 @@ fn port(url: &str) -> &str {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn no_broker() {
     let free = TcpListener::bind("127.0.0.1:0").await.expect("a port is free").local_addr().expect("it has one");
     refused(at(format!("amqp://u:s3cret@{free}/")), |error| {
@@ -41,6 +42,7 @@ async fn no_broker() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn a_wrong_password() {
     refused(at(format!("amqp://guest:s3cret@127.0.0.1:{}/", port(&url()))), |error| {
         let BrokerError::Refused(reason) = error else { panic!("{error}") };
@@ -50,6 +52,7 @@ async fn a_wrong_password() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn a_wrong_vhost() {
     refused(at(format!("{}no-such-vhost", url())), |error| {
         let BrokerError::Refused(reason) = error else { panic!("{error}") };
@@ -60,6 +63,7 @@ async fn a_wrong_vhost() {
 
 /// RabbitMQ says with the same codes that a setting is wrong and that a limit is reached.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn limits_that_are_reached_pass() {
     let cluster = Cluster::new("limits").await;
     control(&["add_user", "few", "s3cret"]).await;
@@ -83,6 +87,7 @@ async fn limits_that_are_reached_pass() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn tls_where_there_is_none() {
     refused(at(format!("amqps://guest:s3cret@localhost:{}/", port(&url()))), |error| {
         let BrokerError::Refused(reason) = error else { panic!("{error}") };
@@ -92,6 +97,7 @@ async fn tls_where_there_is_none() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn none_where_there_is_tls() {
     let port = port(&told("DAYFLY_TEST_BROKER_TLS")).to_owned();
     // Whether its alert is read before its end is a matter of luck, and both are told alike.
@@ -102,6 +108,7 @@ async fn none_where_there_is_tls() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn tls_of_an_unknown_authority_and_of_a_known_one() {
     let url = told("DAYFLY_TEST_BROKER_TLS");
     refused(at(url.clone()), |error| {
@@ -122,6 +129,7 @@ async fn tls_of_an_unknown_authority_and_of_a_known_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn something_else_that_listens() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
     let address = listener.local_addr().expect("it has one");
@@ -140,6 +148,7 @@ async fn something_else_that_listens() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn something_that_says_nothing() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
     let address = listener.local_addr().expect("it has one");
@@ -151,6 +160,7 @@ async fn something_that_says_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn queues_that_exist_with_other_settings() {
     let cluster = Cluster::new("settings").await;
     let a = cluster.attach("a").await;
@@ -181,6 +191,7 @@ fn other_config(cluster: &Cluster) -> AmqpConfig {
 
 /// As whoever made them first, perhaps an earlier version, wanted them.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn queues_that_exist_keep_their_type() {
     for (made_as, wanted) in [(QueueType::Classic, QueueType::Quorum), (QueueType::Quorum, QueueType::Classic)] {
         let cluster = Cluster::with("types", |config| config.queue_type = made_as).await;
@@ -206,6 +217,7 @@ async fn queues_that_exist_keep_their_type() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn a_purge_under_running_replicas_is_healed() {
     let cluster = Cluster::new("purged").await;
     let mut a = cluster.attach("a").await;
@@ -219,6 +231,7 @@ async fn a_purge_under_running_replicas_is_healed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn the_doctor_sees_what_is_there_and_what_is_permitted() {
     let cluster = Cluster::with("doctor", |config| config.log_bytes = 32 << 20).await;
     // Amazon MQ has no streams, and a cluster without a log needs none.

@@ -60,6 +60,7 @@ async fn shows(replica: &Replica, path: &str, wanted: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn replicas_share_their_writes_and_survive_a_restart_of_the_broker() {
     let _alone = BROKER.write().await;
     let config = AmqpConfig::new(url(), cluster_name("replicas"));

@@ -6,6 +6,7 @@ use dayfly_engine::contract::{Route, Verdict};
 use crate::rig::{Cluster, one, sources};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn everyone_reaches_each_inbox_the_senders_own_included() {
     let cluster = Cluster::new("everyone").await;
     let (mut a, mut b, mut c) = (cluster.attach("a").await, cluster.attach("b").await, cluster.attach("c").await);
@@ -19,6 +20,7 @@ async fn everyone_reaches_each_inbox_the_senders_own_included() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn one_reaches_that_inbox_in_order_however_large() {
     let cluster = Cluster::new("one").await;
     let (mut a, mut b) = (cluster.attach("a").await, cluster.attach("b").await);
@@ -32,6 +34,7 @@ async fn one_reaches_that_inbox_in_order_however_large() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn each_frame_has_its_own_outcome_among_many() {
     let cluster = Cluster::new("outcomes").await;
     let (mut a, mut b) = (cluster.attach("a").await, cluster.attach("b").await);
@@ -56,6 +59,7 @@ async fn each_frame_has_its_own_outcome_among_many() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn ten_thousand_frames_are_confirmed() {
     let cluster = Cluster::new("throughput").await;
     let (mut a, mut b) = (cluster.attach("a").await, cluster.attach("b").await);
@@ -73,6 +77,7 @@ async fn ten_thousand_frames_are_confirmed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn anyone_reaches_one_of_those_that_serve_it() {
     let cluster = Cluster::new("anyone").await;
     let (mut a, mut b, mut c) = (cluster.attach("a").await, cluster.attach("b").await, cluster.attach("c").await);
@@ -100,6 +105,7 @@ async fn anyone_reaches_one_of_those_that_serve_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn who_no_longer_serves_anyone_gives_back_what_it_was_not_given() {
     let cluster = Cluster::new("anyone-back").await;
     let (mut a, mut b) = (cluster.attach("a").await, cluster.attach("b").await);
@@ -118,6 +124,7 @@ async fn who_no_longer_serves_anyone_gives_back_what_it_was_not_given() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn anyone_is_bounded_and_forgets_what_has_expired() {
     let cluster = Cluster::with("anyone-full", |config| config.anyone_bytes = 1_000).await;
     let mut a = cluster.attach("a").await;
@@ -133,6 +140,7 @@ async fn anyone_is_bounded_and_forgets_what_has_expired() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn the_combiner_is_one_and_its_successor_gets_what_it_had_not_acknowledged() {
     let cluster = Cluster::new("combiner").await;
     let (mut a, mut b) = (cluster.attach("a").await, cluster.attach("b").await);
@@ -154,6 +162,7 @@ async fn the_combiner_is_one_and_its_successor_gets_what_it_had_not_acknowledged
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn the_combiner_is_bounded() {
     let cluster = Cluster::with("combiner-full", |config| config.combiner_bytes = 1_000).await;
     let mut a = cluster.attach("a").await;
@@ -166,6 +175,7 @@ async fn the_combiner_is_bounded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn without_a_log_nothing_can_be_sent_to_it() {
     let cluster = Cluster::new("no-log").await;
     let mut a = cluster.attach("a").await;

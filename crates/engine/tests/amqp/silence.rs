@@ -92,6 +92,7 @@ async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, silenced: Arc<Ato
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn a_probe_finds_out_that_a_connection_is_dead() {
     let proxy = Proxy::start().await;
     let direct = Cluster::new("probe").await;
@@ -123,6 +124,7 @@ async fn a_probe_finds_out_that_a_connection_is_dead() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn deliveries_do_not_wait_for_a_confirmation_that_never_comes() {
     let proxy = Proxy::start().await;
     let direct = Cluster::new("stuck").await;
@@ -142,6 +144,7 @@ async fn deliveries_do_not_wait_for_a_confirmation_that_never_comes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn attaching_does_not_trust_an_old_connection() {
     let proxy = Proxy::start().await;
     let cluster = Cluster::with("stale", |config| config.url = proxy.url()).await;
@@ -154,6 +157,7 @@ async fn attaching_does_not_trust_an_old_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn a_silent_connection_is_given_up_and_its_mail_comes_again() {
     let proxy = Proxy::start().await;
     let direct = Cluster::new("heartbeat").await;

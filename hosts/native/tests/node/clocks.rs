@@ -7,6 +7,7 @@ use super::{Cleanup, exposition, node, usual_args};
 const FAKETIME: &str = "DAYFLY_TEST_FAKETIME";
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn whose_clock_is_off_is_named_in_the_log_and_counted_in_the_metrics() {
     let cluster = fresh_cluster("clocks");
     let _cleanup = Cleanup(cluster.clone());

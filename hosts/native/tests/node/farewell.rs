@@ -27,6 +27,7 @@ fn unsent(process: &Process) -> u64 {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn what_was_written_during_an_outage_is_sent_before_a_node_ends() {
     for keep in [&[][..], &["--keep"]] {
         let cluster = fresh_cluster("behind");
@@ -46,6 +47,7 @@ fn what_was_written_during_an_outage_is_sent_before_a_node_ends() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn writes_that_a_node_gives_up_are_counted_and_it_fails_unless_it_has_stored_them() {
     let cluster = fresh_cluster("gives-up");
     let _cleanup = Cleanup(cluster.clone());
@@ -71,6 +73,7 @@ fn writes_that_a_node_gives_up_are_counted_and_it_fails_unless_it_has_stored_the
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn a_second_signal_says_what_it_gives_up() {
     let cluster = fresh_cluster("second");
     let _cleanup = Cleanup(cluster.clone());

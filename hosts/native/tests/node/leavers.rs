@@ -13,6 +13,7 @@ const CONNECTIONS: usize = 32;
 const LATE_MS: u64 = 5_000;
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn clients_that_leave_in_the_midst_of_their_requests_keep_nobody_elses_place() {
     let cluster = fresh_cluster("leavers");
     let _cleanup = Cleanup(cluster.clone());

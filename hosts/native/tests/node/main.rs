@@ -62,6 +62,7 @@ fn usual_args<'a>(broker: &'a str, cluster: &'a str, name: &'a str) -> [&'a str;
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn nodes_share_what_is_written_and_tell_how_they_are() {
     let cluster = fresh_cluster("share");
     let _cleanup = Cleanup(cluster.clone());
@@ -101,6 +102,7 @@ fn nodes_share_what_is_written_and_tell_how_they_are() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn a_node_whose_name_is_taken_ends_and_says_so() {
     let cluster = fresh_cluster("taken");
     let _cleanup = Cleanup(cluster.clone());
@@ -113,6 +115,7 @@ fn a_node_whose_name_is_taken_ends_and_says_so() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn a_node_that_is_kept_comes_back_with_what_came_meanwhile() {
     let cluster = fresh_cluster("kept");
     let _cleanup = Cleanup(cluster.clone());
@@ -142,6 +145,7 @@ fn a_node_that_is_kept_comes_back_with_what_came_meanwhile() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn a_second_signal_does_not_wait() {
     let cluster = fresh_cluster("twice");
     let _cleanup = Cleanup(cluster.clone());
@@ -159,6 +163,7 @@ fn a_second_signal_does_not_wait() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn up_runs_its_replicas_over_the_broker() {
     let cluster = fresh_cluster("up");
     let _cleanup = Cleanup(cluster.clone());

@@ -16,6 +16,7 @@ fn resident_mib(process: &Process) -> u64 {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn a_node_gives_back_the_memory_of_what_was_deleted() {
     let cluster = fresh_cluster("memory");
     let _cleanup = Cleanup(cluster.clone());
@@ -44,6 +45,7 @@ fn a_node_gives_back_the_memory_of_what_was_deleted() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn a_node_whose_instance_runs_out_of_memory_starts_a_fresh_one() {
     let cluster = fresh_cluster("trap");
     let _cleanup = Cleanup(cluster.clone());
@@ -68,6 +70,7 @@ fn a_node_whose_instance_runs_out_of_memory_starts_a_fresh_one() {
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn unfinished_bodies_beyond_the_budget_get_503_while_small_requests_are_served() {
     let cluster = fresh_cluster("buffers");
     let _cleanup = Cleanup(cluster.clone());
@@ -89,6 +92,7 @@ fn unfinished_bodies_beyond_the_budget_get_503_while_small_requests_are_served()
 }
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn the_budget_for_idempotency_keys_is_a_setting() {
     let cluster = fresh_cluster("key-budget");
     let _cleanup = Cleanup(cluster.clone());

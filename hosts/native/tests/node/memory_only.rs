@@ -4,6 +4,7 @@ use crate::Cleanup;
 use crate::process::{Process, broker, fresh_cluster};
 
 #[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
 fn the_log_says_when_data_is_in_memory_only() {
     for (args, is_memory_only) in [(&[][..], true), (&["--log-mib", "16"][..], false)] {
         let (broker, cluster) = (broker(), Cleanup(fresh_cluster("memory-only")));
