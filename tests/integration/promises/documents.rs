@@ -1,5 +1,6 @@
-//! Which promises the documents make. Each has an identifier made of the document's own words, so that a document which is
-//! changed asks for a proof anew.
+//! Extracts the guarantees from the documents. A sentence or table row names its id in a comment,
+//! as in `Bodies are JSON<!--json-bodies-->.` Adjacent sentences may share an id. Routes, headers,
+//! error codes and WIT items are identified by their names.
 
 use std::collections::BTreeSet;
 
@@ -20,12 +21,6 @@ const HTTP_TITLES: [&str; 6] = ["Keys and types", "Requests", "Headers", "Large 
 /// Words that say what a bound counts.
 const UNITS: [&str; 8] = ["bytes", "KiB", "MiB", "deep", "operations", "fields", "writers", "writes"];
 
-/// So many words of a sentence are its identifier.
-const SENTENCE_WORDS: usize = 4;
-
-/// So many words of it say where a bound stands.
-const PLACE_WORDS: usize = 2;
-
 /// A part of a document, and the promises that it makes, in its order.
 #[derive(Debug)]
 pub struct Chapter {
@@ -40,11 +35,12 @@ pub fn guarantees(document: &str) -> Result<Vec<Chapter>> {
     let survives = blocks(section(document, Some(SURVIVES_TITLE))?)?;
     let mut promises = Vec::new();
     for row in only_table(&survives, &SURVIVES_HEAD)? {
-        promises.push(format!("survives: {}", row[0].replace('`', "")));
+        promises.push(format!("survives: {}", identified(&row[0])?.0));
     }
     for sentence in statements(&survives) {
-        promises.push(format!("says: {}", words(&sentence, SENTENCE_WORDS)));
+        promises.push(format!("says: {}", identified(&sentence)?.0));
     }
+    promises.dedup();
     let types = blocks(section(document, Some("Types"))?)?;
     let mut concurrent = Vec::new();
     for row in only_table(&types, &["type", "operations", "of concurrent writes"])? {
@@ -72,10 +68,11 @@ pub fn http_api(document: &str) -> Result<Vec<Chapter>> {
         .into_iter()
         .flat_map(|part| statements(part))
     {
-        says.push(format!("says: {}", words(&sentence, SENTENCE_WORDS)));
-        let place = words(&sentence, PLACE_WORDS);
+        let (place, sentence) = identified(&sentence)?;
+        says.push(format!("says: {place}"));
         bounds.extend(numbers(&sentence, is_status)?.iter().map(|number| format!("bound: {place}: {number}")));
     }
+    says.dedup();
     let request_rows = only_table(&requests, &["request", "answer"])?;
     let header_rows = only_table(&headers, &["header", "on", "meaning"])?;
     let error_rows = only_table(&errors, &["status", "codes"])?;
@@ -140,7 +137,7 @@ fn checked(chapters: Vec<Chapter>) -> Result<Vec<Chapter>> {
     for chapter in &chapters {
         ensure!(!chapter.promises.is_empty(), "no promise in {}", chapter.title);
         for id in &chapter.promises {
-            ensure!(seen.insert(id), "two promises would be called {id:?}: word one of them otherwise");
+            ensure!(seen.insert(id), "two promises have the id {id:?}");
         }
     }
     Ok(chapters)
@@ -151,11 +148,12 @@ fn statements(blocks: &[Block]) -> Vec<String> {
     texts.flat_map(|text| sentences(text)).collect()
 }
 
-/// The first words of a sentence, without marks. What holds a brace is an example, not a word.
-fn words(sentence: &str, count: usize) -> String {
-    let trimmed = |word: &'_ str| word.trim_matches(|c: char| !c.is_alphanumeric() && c != '/').to_owned();
-    let words = sentence.split_whitespace().filter(|word| !word.contains('{')).map(trimmed);
-    words.filter(|word| !word.is_empty()).take(count).collect::<Vec<_>>().join(" ")
+/// Splits a sentence or cell into its id and the remaining text.
+pub fn identified(text: &str) -> Result<(&str, String)> {
+    let parts = text.split_once("<!--").and_then(|(before, rest)| Some((before, rest.split_once("-->")?)));
+    let (before, (id, after)) = parts.with_context(|| format!("add an <!--id--> before the end of {text:?}"))?;
+    ensure!(!after.contains("<!--"), "more than one id in {text:?}");
+    Ok((id, [before, after].concat()))
 }
 
 fn first_code(text: &str) -> Result<String> {
@@ -300,13 +298,13 @@ mod tests {
         assert!(numbers("1 to many", |_| false).is_err());
     }
 
-    const HTTP: &str = "# The API\n\nJSON only.\n\n## Keys and types\n\n\
+    const HTTP: &str = "# The API\n\nJSON only<!--json-->.\n\n## Keys and types\n\n\
         | type | operations | value | meaning |\n|---|---|---|---|\n| `gset`, `orset` | `{\"add\": [v]}` | x | y |\n\n\
-        - `n` is at most 7 bytes. It is nice to have.\n\n## Requests\n\n\
+        - `n` is at most 7 bytes<!--size-->. It is nice to have<!--nice-->.\n\n## Requests\n\n\
         | request | answer |\n|---|---|\n| `GET /v1/keys?prefix=&limit=` | `limit` 1 to 9, else 400 |\n\
         | `POST /v1/x` `[…]`; may be `{\"delete\": true}` | with `prefer: return=minimal` 204 |\n\n\
         ## Headers\n\n| header | on | meaning |\n|---|---|---|\n| `dayfly-x: TOKEN` | all | at most 16 writers |\n\n\
-        ## Large values\n\n## Waiting\n\nSomebody waits for it.\n\n## Errors\n\n| status | codes |\n|---|---|\n| 400 | `bad` (with `allow`), `worse` with `retry-after: 1` |\n";
+        ## Large values\n\n## Waiting\n\nSomebody waits for it<!--wait-->. It may take long<!--wait-->.\n\n## Errors\n\n| status | codes |\n|---|---|\n| 400 | `bad` (with `allow`), `worse` with `retry-after: 1` |\n";
 
     #[test]
     fn an_api_is_read() {
@@ -324,13 +322,13 @@ mod tests {
             "header: dayfly-x",
             "error: 400 bad",
             "error: 400 worse",
-            "bound: n is: 7 bytes",
+            "bound: size: 7 bytes",
             "bound: GET /v1/keys: 1 to 9",
             "bound: dayfly-x: 16 writers",
-            "says: JSON only",
-            "says: n is at most",
-            "says: It is nice to",
-            "says: Somebody waits for it",
+            "says: json",
+            "says: size",
+            "says: nice",
+            "says: wait",
         ];
         assert_eq!(all, expected);
     }
@@ -346,16 +344,17 @@ mod tests {
         assert!(changed("`{\"add\": [v]}`", "add").is_err(), "a type without operation");
         assert!(changed("`bad` (with `allow`), `worse` with", "bad with").is_err(), "a status without code");
         assert!(changed("- `n`", "* `n`").is_err(), "another list");
-        assert!(changed("It is nice", "`n` is at most").is_err(), "two sentences that begin alike");
+        assert!(changed("<!--nice-->", "<!--json-->").is_err(), "a duplicate id");
+        assert!(changed("<!--nice-->", "").is_err(), "a sentence without an id");
     }
 
     #[test]
     fn a_guarantee_is_called_what_the_page_calls_it() {
-        let document = "# D\n\n## What a write survives\n\nIt lasts for long.\n\n\
-            | what happens | a confirmed write | proven by |\n|---|---|---|\n| `kill` comes | survives | |\n\n\
+        let document = "# D\n\n## What a write survives\n\nIt lasts for long<!--lasts-->.\n\n\
+            | what happens | a confirmed write | proven by |\n|---|---|---|\n| `kill` comes<!--kill--> | survives | |\n\n\
             ## Types\n\n| type | operations | of concurrent writes |\n|---|---|---|\n| `a`, `b` | x | y |\n";
         let chapters = guarantees(document).expect("proper");
-        assert_eq!(chapters[0].promises, ["survives: kill comes", "says: It lasts for long"]);
+        assert_eq!(chapters[0].promises, ["survives: kill", "says: lasts"]);
         assert_eq!(chapters[1].promises, ["concurrent: a", "concurrent: b"]);
         assert!(guarantees(&document.replace(" proven by |", "")).is_err());
     }

@@ -1,5 +1,5 @@
 //! Every promise that docs/guarantees.md and wit/ make is proven by a scenario or a named test. The promises are read off the
-//! documents, not listed here: one that is added or worded otherwise asks for its proof. Scenarios say what they prove in
+//! documents, not listed here: one that is added needs a proof. Scenarios say what they prove in
 //! their field `proves`, `tests/promises.toml` says it of tests.
 //!
 //! The tables that tell so are written by `DAYFLY_BLESS=1 cargo test --release -p dayfly-tests --test promises`.

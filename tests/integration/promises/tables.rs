@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::documents::{Chapter, SURVIVES_HEAD, SURVIVES_TITLE};
+use crate::documents::{Chapter, SURVIVES_HEAD, SURVIVES_TITLE, identified};
 use crate::markdown::{cells, section};
 use crate::proofs::{Proof, Proofs};
 
@@ -55,7 +55,7 @@ pub fn with_guarantees(document: &str, proofs: &Proofs) -> Result<String> {
             continue;
         }
         ensure!(cells.len() == SURVIVES_HEAD.len(), "{} cells in {line:?}", cells.len());
-        let id = format!("survives: {}", cells[0].replace('`', ""));
+        let id = format!("survives: {}", identified(&cells[0])?.0);
         let linked = |proof: &Proof| format!("[{}](../{})", proof.name, proof.path);
         writeln!(out, "| {} | {} | {} |", cells[0], cells[1], listed(proofs, &id, linked))?;
         rows += 1;
