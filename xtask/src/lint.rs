@@ -1,4 +1,4 @@
-//! Clippy on all code, tests included. It leaves the processors to whatever else wants them.
+//! Clippy on all code, tests included, and rustdoc. It leaves the processors to whatever else wants them.
 
 use anyhow::Result;
 
@@ -12,6 +12,10 @@ pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &Component) 
     let mut clippy = workspace.cargo();
     clippy.args(["clippy", "--workspace", "--all-targets", "--release", "--", "-D", "warnings"]);
     command::run(&mut command::yielding(clippy.env(component::VARIABLE, &component.path)))?;
+    let mut doc = workspace.cargo();
+    doc.args(["doc", "--workspace", "--no-deps", "--release", "--lib", "--bins", "--examples"])
+        .env("RUSTDOCFLAGS", "-D warnings");
+    command::run(&mut command::yielding(doc.env(component::VARIABLE, &component.path)))?;
     fuzz_targets(workspace)?;
     spin::lint_guest(workspace, toolchain)
 }

@@ -1,0 +1,52 @@
+name: Nightly
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+permissions:
+  contents: read
+jobs:
+  seeds:
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    container:
+      image: rust:1.95-bookworm
+      options: --init
+    steps:
+      - uses: actions/checkout@v4
+      - run: >
+          DAYFLY_FIRST_SEED=$((1000000 + GITHUB_RUN_NUMBER * 10000)) DAYFLY_SEEDS=10000
+          cargo test --release -p dayfly-simulation features:: -- --nocapture
+      - run: PROPTEST_RNG_SEED="$GITHUB_RUN_ID" PROPTEST_CASES=5000 cargo test -p dayfly-core -p dayfly-host
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: histories
+          path: target/tmp/features
+  soak:
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    container:
+      image: rust:1.95-bookworm
+      options: --init
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/setup
+      - run: cargo xtask soak --minutes 30
+  fuzz:
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install nightly --profile minimal && cargo install --locked cargo-fuzz
+      - working-directory: component/core
+        run: |
+          targets=$(cargo fuzz list)
+          for target in $targets; do
+            cargo +nightly fuzz run "$target" -- -max_total_time=600
+          done
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: crashes
+          path: component/core/fuzz/artifacts
