@@ -1,7 +1,6 @@
 //! The real component in wasmtime, stepped in virtual time beside the core: both get the same calls, time and chance,
 //! and must ask for the same effects. What holds for the oracle then holds for what is deployed.
 
-use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};

@@ -62,7 +62,7 @@ fn component_folder(bootstrap: &Path) -> Result<PathBuf> {
     }
     let make = || -> Result<PathBuf> {
         let bytes = dayfly_embed::COMPONENT;
-        let artefact = Runtime::precompile(&bytes, Limits { instances: 2, ..Limits::default() }, Target::Host)?;
+        let artefact = Runtime::precompile(bytes, Limits { instances: 2, ..Limits::default() }, Target::Host)?;
         // Tests of another component may run at the same time; those of the same write the same.
         let own = env::current_exe()?;
         let beside = own.parent().context("a test is in a folder")?;

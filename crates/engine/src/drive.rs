@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dayfly_driver::{Action, Backoff, Disclosure, Driver, Policy, Task, Watch, awaits_lease};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};

@@ -10,7 +10,7 @@ use dayfly_engine::{AmqpConfig, BrokerError};
 use serde_json::json;
 
 use crate::replica;
-use crate::settings::{Doctor, Given, Values, masked};
+use crate::settings::{Doctor, Given, masked};
 
 const HELP: &str = "\
 It looks at the broker, and tries with a queue and an exchange of its own, which it deletes again, what replicas do;

@@ -14,7 +14,7 @@ use dayfly_engine::amqp::{self, Found};
 use serde_json::{Value, json};
 
 use crate::replica;
-use crate::settings::{Given, Purge, Values, masked};
+use crate::settings::{Given, Purge, masked};
 
 const HELP: &str = "\
 It removes the cluster's exchange, its queues anyone and combiner, its log, and inboxes. With them goes every message

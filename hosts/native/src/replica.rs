@@ -12,7 +12,7 @@ use dayfly_engine::bucket::Bucket;
 use dayfly_engine::contract::Config;
 use dayfly_engine::{
     AmqpBroker, AmqpConfig, Broker, BrokerError, Bus, BusConfig, Confirm, KeyLimits, Keys, Limits, Objects,
-    ReplicaOptions, Runtime, StartError, archive, usual_config,
+    ReplicaOptions, Runtime, StartError, archive,
 };
 use dayfly_host::http::origin::Strangers;
 use dayfly_host::settings::{ReplicaSettings, log_mib};
@@ -21,9 +21,9 @@ use tokio::runtime::Handle;
 
 use crate::COMPONENT;
 use crate::settings::table::{
-    ALLOW_HOST, ALLOW_ORIGIN, AWAKE_SECONDS, BROKER, BURST_MS, CA_FILE, CLUSTER, CLUSTER_KEYS, COMBINE_ABOVE,
-    COMBINE_MS, CONFIRM, DATA, FRAME_KIB, HOLD_FOLDING, IDEMPOTENCY_MIB, IDEMPOTENCY_SECONDS, INBOX_MIB, LISTEN, LOG,
-    LOG_MIB, QUEUE_TYPE, REPAIR_KIB, RETENTION, SAVE_SECONDS, STORE_MIB, TOKEN_KEYS, TRIGGER_HOSTS,
+    ALLOW_HOST, ALLOW_ORIGIN, AWAKE_SECONDS, BROKER, BURST_MS, CA_FILE, CLUSTER, CLUSTER_KEYS, CONFIRM, DATA,
+    HOLD_FOLDING, IDEMPOTENCY_MIB, IDEMPOTENCY_SECONDS, INBOX_MIB, LISTEN, QUEUE_TYPE, SAVE_SECONDS, STORE_MIB,
+    TOKEN_KEYS, TRIGGER_HOSTS,
 };
 use crate::settings::{SettingError, Values};
 

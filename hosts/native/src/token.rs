@@ -11,7 +11,7 @@ use dayfly_crypto::{Claims, Grant, Right, TokenKeys, new_ed25519_keys, new_secre
 use dayfly_engine::{Secret, SystemWorld, World};
 
 use crate::settings::table::TOKEN_KEYS;
-use crate::settings::{Given, Token, Values};
+use crate::settings::{Given, Token};
 
 const HELP: &str = "\
 Examples:
@@ -117,7 +117,10 @@ fn new_key(kind: KeyKind) -> String {
 }
 
 fn keys(given: &Given<Token>) -> Result<Option<TokenKeys>, Failure> {
-    let keys = crate::settings::load(given)?.secret_given(&TOKEN_KEYS).map(|keys| TokenKeys::parse(keys.expose()));
+    let keys = crate::settings::load(given)
+        .map_err(|error| Failure::Usage(error.0))?
+        .secret_given(&TOKEN_KEYS)
+        .map(|keys| TokenKeys::parse(keys.expose()));
     keys.transpose().map_err(Failure::Usage)
 }
 

@@ -1,9 +1,7 @@
 //! The load generator: `wrk`, one thread of it.
 
 use std::fs;
-use std::path::PathBuf;
 use std::process::Command;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, Result, bail, ensure};
 use dayfly_test_support::ScratchPath;

@@ -1,6 +1,5 @@
 //! The real `dayfly conformance` on deployments of every kind: what a good one is told, and that a bad one is found out.
 
-use std::env;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Output};

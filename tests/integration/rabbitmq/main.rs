@@ -2,8 +2,8 @@
 //! SIGSTOP, killed by SIGKILL, with inboxes that overflow and a broker that keeps a log.
 
 use std::process::Command;
+use std::thread;
 use std::time::{Duration, Instant};
-use std::{env, thread};
 
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::Answer;

@@ -278,7 +278,9 @@ fn a_linger_request_keeps_one_instance_and_without_it_each_ends() -> Result<()> 
     for (path, status) in [("/v1/linger", 400), ("/v1/linger?seconds=0", 400), ("/v1/linger?seconds=x", 400)] {
         ensure!(application.get(path)?.status == status, "{path}");
     }
-    let wake = |accept| application.client()?.send("POST", "/v1/wake", &[("accept", accept)], br#"{"seconds":1}"#);
+    let wake = |accept: &str| {
+        application.client()?.send("POST", "/v1/wake", &[("accept".into(), accept.into())], br#"{"seconds":1}"#)
+    };
     let lines = String::from_utf8(wake("application/x-ndjson")?.body)?;
     ensure!(lines.matches("awake_until").count() >= 2, "{lines}");
     ensure!(wake("*/*")?.status == 404, "released keepers rely on this to try /v1/linger");

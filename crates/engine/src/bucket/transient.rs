@@ -1,6 +1,6 @@
 //! Tells failures that a retry may fix from those that need an operator.
 
-use std::{fmt, io};
+use std::io;
 
 use ureq::http::StatusCode;
 

@@ -282,7 +282,7 @@ mod tests {
     #[tokio::test]
     async fn what_is_left_is_inherited_and_removed_once_it_is_held_elsewhere() {
         let folder = ScratchPath::new("inherited");
-        let estate = Arc::new(Estate::open(&folder).expect("it can be made"));
+        let estate = Arc::new(Estate::open(&*folder).expect("it can be made"));
         {
             // Both live at first, so neither inherits from the other.
             let heirs = ["a-1", "a-2"].map(|name| (estate.vault(name), name));
@@ -306,7 +306,7 @@ mod tests {
     #[tokio::test]
     async fn what_cannot_be_read_is_named_and_outlives_its_heirs() {
         let folder = ScratchPath::new("unread");
-        let estate = Arc::new(Estate::open(&folder).expect("it can be made"));
+        let estate = Arc::new(Estate::open(&*folder).expect("it can be made"));
         estate.vault("a-1").store(vec![part("x"), part("y")]).await.expect("it can be written");
         let written = fs::read(folder.join("a-1/x.part")).expect("it is there");
         fs::write(folder.join("a-1/x.part"), &written[..20]).expect("it can be cut");
@@ -327,7 +327,7 @@ mod tests {
     #[tokio::test]
     async fn what_others_put_there_stays_and_a_copy_is_read() {
         let folder = ScratchPath::new("others");
-        let estate = Arc::new(Estate::open(&folder).expect("it can be made"));
+        let estate = Arc::new(Estate::open(&*folder).expect("it can be made"));
         estate.vault("a-1").store(vec![part("x")]).await.expect("it can be written");
         for (path, text) in
             [("src/main.c", "int"), ("a-9/notes", "mine"), ("a-1.bak/x.part", "copied"), ("a-8/lock", "no number")]
@@ -361,16 +361,16 @@ mod tests {
             .expect("it can be written");
         let error = Estate::open(folder.join("n")).expect_err("it has one replica's parts").to_string();
         assert!(error.contains("dayfly node"), "{error}");
-        Estate::open(&folder).expect("its parent has a folder for each");
+        Estate::open(&*folder).expect("its parent has a folder for each");
         fs::write(folder.join("lock"), "my own text").expect("it can be written");
-        let error = Estate::open(&folder).expect_err("the file is not ours").to_string();
+        let error = Estate::open(&*folder).expect_err("the file is not ours").to_string();
         assert!(error.contains("is no lock of Dayfly's"), "{error}");
     }
 
     #[test]
     fn many_start_at_once_and_none_loses_its_folder_to_another() {
         let folder = ScratchPath::new("at-once");
-        let estate = Arc::new(Estate::open(&folder).expect("it can be made"));
+        let estate = Arc::new(Estate::open(&*folder).expect("it can be made"));
         for _ in 0..50 {
             let heirs: Vec<Heir> = std::thread::scope(|scope| {
                 let estate = &estate;
@@ -394,9 +394,9 @@ mod tests {
 
         // As an earlier version uses it, which locks subfolders alone.
         let used = DirectoryVault::open(folder.join("a-1")).expect("it can be made");
-        let error = Estate::open(&folder).expect_err("it is in use").to_string();
+        let error = Estate::open(&*folder).expect_err("it is in use").to_string();
         assert!(error.contains(&format!("a-1 is in use by process {}", std::process::id())), "{error}");
         drop(used);
-        Estate::open(&folder).expect("it is free");
+        Estate::open(&*folder).expect("it is free");
     }
 }

@@ -23,7 +23,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use clap::Args;
-use dayfly_cli::Failure;
 use dayfly_engine::{Gate, Runtime, SystemWorld, World};
 use serde_json::json;
 use tokio::sync::watch;

@@ -2,7 +2,6 @@
 
 use dayfly_test_support::ScratchPath;
 use std::io::Write;
-use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 
 /// What a run of the program left.

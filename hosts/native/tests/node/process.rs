@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dayfly_test_support::throttle::Line;
 use serde_json::Value;
 
 use super::PATIENCE;
 use super::http::{Answer, Connection};
-use super::throttle::Line;
 
 /// The tests' broker.
 pub fn broker() -> String {

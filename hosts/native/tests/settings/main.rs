@@ -1,6 +1,6 @@
 //! Settings as users meet them: flags over environment over a file over defaults, and where each value came from.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output};
 
 use serde_json::Value;
