@@ -249,7 +249,14 @@ fn with_many_awake_the_combiner_carries_the_writes_and_its_death_loses_none() {
     run(|| {
         let cluster = fresh_cluster("combining");
         let mut nodes = start(&cluster, 5, &["--combine-above", "2", "--combine-ms", "200"])?;
-        thread::sleep(Duration::from_secs(1));
+        for node in &nodes[3..] {
+            dayfly_test_support::poll::await_that("its writes go to the combiner", || {
+                write(node, "/v1/data/gcounter/probe", r#"{"increment":1}"#)?;
+                Ok(node.status()?.combining.shares > 0)
+            })?;
+        }
+        let shares = |nodes: &[Node]| nodes.iter().map(|node| Ok(node.status()?.combining.shares)).sum::<Result<u64>>();
+        let probe_shares = shares(&nodes[2..])?;
         for number in 0..300 {
             let youngest = nodes.len() - 1 - number % 2;
             write(&nodes[youngest], "/v1/data/gcounter/k", r#"{"increment":1}"#)?;
@@ -267,8 +274,7 @@ fn with_many_awake_the_combiner_carries_the_writes_and_its_death_loses_none() {
                 read(node, "/v1/data/gcounter/k")?
             );
         }
-        let shares: u64 = nodes.iter().map(|node| Ok(node.status()?.combining.shares)).sum::<Result<u64>>()?;
-        ensure!(shares > 0, "nothing was combined");
+        ensure!(shares(&nodes)? > probe_shares, "nothing was combined");
         nodes.into_iter().try_for_each(Node::leave)
     });
 }

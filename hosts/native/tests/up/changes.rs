@@ -231,9 +231,11 @@ fn the_program_watches_too() {
         command.args(args).args(["--url", &url]).stdout(Stdio::piped());
         command
     };
-    let watching = dayfly(&["watch", "orset", "online", "--count", "2"]).spawn().expect("it runs");
+    let mut watching = dayfly(&["watch", "orset", "online", "--count", "2"]).spawn().expect("it runs");
     let waiting = dayfly(&["get", "gcounter", "votes", "--until", "2", "--wait", "60"]).spawn().expect("it runs");
-    thread::sleep(Duration::from_millis(500));
+    let mut initial = [0; 3];
+    watching.stdout.as_mut().expect("it is piped").read_exact(&mut initial).expect("it prints the current value");
+    assert_eq!(&initial, b"[]\n");
     let done = |args: &[&str]| {
         let output = dayfly(args).output().expect("it runs");
         assert!(output.status.success(), "{args:?}");
@@ -241,7 +243,7 @@ fn the_program_watches_too() {
     };
     assert_eq!(done(&["update", "orset", "online", "add", "anna", "--expires-in", "60"]), "anna\n");
     assert_eq!(done(&["update", "gcounter", "votes", "increment", "2"]), "2\n");
-    assert_eq!(String::from_utf8_lossy(&watching.wait_with_output().expect("it ends").stdout), "[]\n[\"anna\"]\n");
+    assert_eq!(String::from_utf8_lossy(&watching.wait_with_output().expect("it ends").stdout), "[\"anna\"]\n");
     assert_eq!(String::from_utf8_lossy(&waiting.wait_with_output().expect("it ends").stdout), "2\n");
     let listed = done(&["keys", "--values"]);
     assert!(listed.contains("online") && listed.contains("[\"anna\"]") && listed.contains("votes"), "{listed}");

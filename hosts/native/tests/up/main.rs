@@ -190,11 +190,11 @@ fn ephemeral_replicas_come_and_go_and_hand_the_database_on() {
     let founders: BTreeSet<String> = cluster.members().into_iter().collect();
     assert_eq!(founders.len(), 4);
     // Each write is a batch with a mark of its own, so that a write in doubt can be looked up.
-    let mut written = 0;
+    let (mut written, mut in_doubt) = (0, Vec::new());
     let began = Instant::now();
     let mut last = Value::Null;
     while began.elapsed() < Duration::from_secs(25) {
-        let mark = format!("mark-{written}");
+        let mark = format!("mark-{}", written + in_doubt.len());
         let batch = json!([
             { "type": "gcounter", "key": "visits", "increment": 1 },
             { "type": "gset", "key": mark, "add": ["x"] },
@@ -204,12 +204,7 @@ fn ephemeral_replicas_come_and_go_and_hand_the_database_on() {
             written += 1;
         } else {
             assert_eq!((answer.status, answer.code()), (503, "no_replica".to_owned()), "{answer:?}");
-            let in_doubt = answer.text().contains("may or may not");
-            // A replica that died published its frame or did not; if it did, whoever is asked after this pause knows.
-            thread::sleep(Duration::from_millis(700));
-            if in_doubt && cluster.get(&format!("/v1/data/gset/{mark}")).status == 200 {
-                written += 1;
-            }
+            in_doubt.extend(answer.text().contains("may or may not").then_some(mark));
         }
         thread::sleep(Duration::from_millis(20));
         last = cluster.last_line();
@@ -222,7 +217,10 @@ fn ephemeral_replicas_come_and_go_and_hand_the_database_on() {
     assert_eq!(last_names(&cluster).intersection(&founders).count(), 0, "founders live: {last}");
     assert_eq!(last["extinctions"], 0);
     assert!(written > 100, "{written}");
-    cluster.await_that("/v1/data/gcounter/visits", |answer| answer.json()["value"] == written);
+    let is_applied = |mark: &&String| cluster.get(&format!("/v1/data/gset/{mark}")).status == 200;
+    cluster.await_that("/v1/data/gcounter/visits", |answer| {
+        answer.json()["value"] == written + in_doubt.iter().filter(is_applied).count()
+    });
     let line = cluster.await_line(|line| {
         line["roots_agree"] == true && line["incomplete"] == 0 && line["dormant"].as_u64() > Some(0)
     });

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -236,7 +235,7 @@ fn what_was_confirmed_before_an_end_in_good_order_is_in_the_folder() {
                     confirmed
                 })
             });
-            thread::sleep(Duration::from_secs(1));
+            cluster.await_that(VISITS, |answer| answer.json()["value"].as_u64() >= Some(200));
             cluster.end("INT");
             over.store(true, Ordering::Relaxed);
             writers.map(|writer| writer.join().expect("it does not panic")).iter().sum::<u64>()
