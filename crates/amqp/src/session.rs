@@ -55,6 +55,8 @@ use reader::{Fault, Reader};
 use request::Request;
 use writer::Writer;
 
+const UNASKED: Fault = Fault("a method comes that nobody asked for");
+
 /// The channel of all connection's methods.
 const CONNECTION: u16 = 0;
 /// What is published goes over a channel of its own, since a channel confirms all or nothing.

@@ -2,35 +2,12 @@
 
 use std::sync::{Mutex, PoisonError};
 
-use dayfly_amqp::Secret;
-use wasmtime::component::{ComponentType, Lift};
-
 use crate::contract::{Request, Response};
 use crate::instance::Instance;
+pub use crate::keys::{Keys, Pass};
 use crate::lost::Lost;
 use crate::runtime::Runtime;
 use crate::world::SystemWorld;
-
-/// The settings `token-keys` and `cluster-keys`, which only the component reads.
-#[derive(Clone, Debug, Default)]
-pub struct Keys {
-    /// The cluster's name, which tokens may have as their audience.
-    pub cluster: String,
-    /// None: no request needs a token.
-    pub token_keys: Option<Secret>,
-    /// None: nothing is sealed.
-    pub cluster_keys: Option<Secret>,
-}
-
-/// `access.pass`.
-#[derive(Clone, Debug, ComponentType, Lift)]
-#[component(record)]
-pub struct Pass {
-    /// The request's query without a ticket.
-    pub query: String,
-    /// When its token expires, in milliseconds since 1970.
-    pub until: Option<u64>,
-}
 
 /// Checks tokens in an instance of its own, so that a refused request neither wakes a replica nor waits for one.
 #[derive(Debug)]

@@ -14,6 +14,7 @@
 
 mod config;
 mod doctor;
+mod endpoint;
 mod greeting;
 mod journal;
 mod link;
@@ -36,7 +37,8 @@ use crate::broker::{Attachment, BoxFuture, Broker, BrokerError, Link, LogReader}
 pub use config::AmqpConfig;
 pub use dayfly_amqp::{DeliveryLimit, QueueType, masked};
 pub use doctor::{Flaw, Found, Inspection, Permission, Purged, inspect, inspect_with_inboxes, purge};
-use pool::{Endpoint, Pool, Seat};
+use endpoint::Endpoint;
+use pool::{Pool, Seat};
 use refusal::Refused;
 
 /// How many links share a connection at most. The broker may permit fewer channels.

@@ -6,10 +6,10 @@ use dayfly_amqp::Secret;
 use wasmtime::component::{self, Func, TypedFunc};
 use wasmtime::{Engine, Store};
 
-use crate::access::{Keys, Pass};
 use crate::calls::{Call, CallReply};
 use crate::contract::{self, Config, Effects, Part, Receipt, Request, Response, Saved, Started};
 use crate::guest::Guest;
+use crate::keys::{Keys, Pass};
 use crate::limits::{KeyLimits, Limits};
 use crate::lost::{CallError, Cause, Lost};
 use crate::world::World;

@@ -20,6 +20,7 @@ mod drive;
 mod guest;
 mod imports;
 pub mod instance;
+mod keys;
 pub mod limits;
 pub mod lost;
 pub mod options;

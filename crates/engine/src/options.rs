@@ -1,6 +1,7 @@
 //! How a replica is run: when it is awake, when its writes are answered, and where its state is kept.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use dayfly_driver::{Grant, Lease};
 
@@ -8,6 +9,10 @@ use crate::archive::Objects;
 use crate::calls::Calls;
 use crate::checkpoint::Vault;
 use crate::contract::Config;
+
+/// How long a replica that leaves waits for a broker that takes none of its writes: less than the 30 s after which many a
+/// supervisor kills.
+pub const LEAVE_PATIENCE: Duration = Duration::from_secs(20);
 
 /// When a write is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,6 +14,7 @@ use crate::broker::{Attachment, Broker, BrokerError};
 use crate::contract::{Request, Response};
 use crate::drive::{self, Command, Counters, Traffic, Watched};
 use crate::lost::{CallError, Lost};
+pub use crate::options::LEAVE_PATIENCE;
 use crate::options::{Confirm, Grant, Lease, ReplicaOptions};
 use crate::report::{Ended, Phase, Report};
 use crate::runtime::Runtime;
@@ -44,10 +45,6 @@ pub enum StartError {
     #[error("{0}")]
     Broker(BrokerError),
 }
-
-/// How long a replica that leaves waits for a broker that takes none of its writes: less than the 30 s after which many a
-/// supervisor kills.
-pub const LEAVE_PATIENCE: Duration = Duration::from_secs(20);
 
 /// How long a replica that is kept awake waits for the database where somebody has it, in milliseconds: a busy machine may keep that
 /// one from answering for seconds, and then silence does not say that there is no database.

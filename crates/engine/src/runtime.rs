@@ -7,7 +7,6 @@ use std::sync::Arc;
 use wasmtime::Engine;
 use wasmtime::component::{Component, Linker};
 
-use crate::access::Keys;
 use crate::artefact::{Artefact, CODE_FILE, HASH_FILE};
 #[cfg(feature = "compiler")]
 use crate::cache;
@@ -15,6 +14,7 @@ use crate::contract::ReplicaPre;
 use crate::guest::Guest;
 use crate::imports;
 use crate::instance::Instance;
+use crate::keys::Keys;
 use crate::limits::{KeyLimits, Limits};
 use crate::lost::Lost;
 use crate::runtime_error::RuntimeError;

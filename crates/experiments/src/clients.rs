@@ -147,3 +147,12 @@ impl Clients {
 
 #[cfg(test)]
 mod tests;
+
+fn batch(operations: &[serde_json::Value]) -> Request {
+    Request {
+        method: "POST".to_owned(),
+        path: "/v1/batch".to_owned(),
+        body: serde_json::Value::from(operations).to_string().into_bytes(),
+        ..crate::node::get("")
+    }
+}

@@ -5,9 +5,7 @@ use amq_protocol::protocol::{AMQPClass, basic, channel, connection};
 use super::content::{Message, Whence};
 use super::opening::Phase;
 use super::reader::{Fault, Incoming};
-use super::{CONNECTION, CONSUME, HINTS, LOG, PUBLISH, Session, SessionEvent, Verdict, index};
-
-pub(super) const UNASKED: Fault = Fault("a method comes that nobody asked for");
+use super::{CONNECTION, CONSUME, HINTS, LOG, PUBLISH, Session, SessionEvent, UNASKED, Verdict, index};
 
 impl Session {
     pub(super) fn on_frame(&mut self, incoming: Incoming) -> Result<(), Fault> {

@@ -6,12 +6,11 @@ use crate::{PREFETCH, Queue, Refusal, TAKE_OVER_MAX, is_of_no_queue, is_of_other
 use amq_protocol::protocol::{AMQPClass, basic, channel, confirm, connection, exchange, queue};
 use amq_protocol::types::{AMQPValue, FieldTable};
 
-use super::dispatch::UNASKED;
 use super::header::Start;
 use super::reader::Fault;
 use super::request::{COMBINER_TAG, INBOX_TAG, Request};
 use super::writer::table;
-use super::{CHANNELS, CONNECTION, CONSUME, FRAME_BYTES_MAX, PUBLISH, Session, SessionEvent, index};
+use super::{CHANNELS, CONNECTION, CONSUME, FRAME_BYTES_MAX, PUBLISH, Session, SessionEvent, UNASKED, index};
 
 /// How far a session is. Times are on the host's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

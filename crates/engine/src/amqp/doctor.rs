@@ -13,8 +13,9 @@ use lapin::{BasicProperties, Channel, Connection, ExchangeKind};
 use tokio::time::timeout;
 
 use super::AmqpConfig;
+use super::endpoint::Endpoint;
 use super::greeting;
-use super::pool::{Alarm, Endpoint, until_blocked};
+use super::pool::{Alarm, until_blocked};
 use super::refusal::{Refused, existing_number, is_of_node_down, is_of_other_type, plain};
 use super::topology::{ask_for, bind, declare, look_at, table};
 use crate::broker::BrokerError;

@@ -10,7 +10,7 @@ use lapin::tcp::AMQPUriTcpExt;
 use lapin::types::{AMQPValue, FieldTable};
 use tokio::time::timeout;
 
-use super::pool::Endpoint;
+use super::endpoint::Endpoint;
 use super::refusal;
 use crate::broker::BrokerError;
 

@@ -15,8 +15,8 @@ use crate::checkpoint::VaultError;
 use crate::contract::{self, Saved};
 use crate::instance::unfit;
 use crate::lost::CallError;
+use crate::options::LEAVE_PATIENCE;
 use crate::options::Lease;
-use crate::replica::LEAVE_PATIENCE;
 
 /// Listings are billed like uploads. So tidying lists the store only after this many bytes of
 /// changes or this many rounds, and otherwise just deletes the replica's own superseded objects.

@@ -3,7 +3,7 @@
 use dayfly_engine::contract::Request;
 use serde_json::{Value, json};
 
-use super::deed::batch;
+use super::batch;
 use crate::node::get;
 
 /// The view of the advertisements to show.

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::template::Filling;
 use super::zipf::Zipf;
-use super::{Client, Clients, Then, VIEW_PATH, Wanted, campaign};
+use super::{Client, Clients, Then, VIEW_PATH, Wanted, batch, campaign};
 use crate::moment::Moment;
 use crate::scenario::{Ask, Campaign, Does, Offer, Retwis};
 
@@ -119,15 +119,6 @@ fn write(kind: &str, key: &str, operation: &Value) -> Request {
         headers: vec![("prefer".to_owned(), "return=minimal".to_owned())],
         body: operation.to_string().into_bytes(),
         ..read(kind, key)
-    }
-}
-
-pub(super) fn batch(operations: &[Value]) -> Request {
-    Request {
-        method: "POST".to_owned(),
-        path: "/v1/batch".to_owned(),
-        body: Value::from(operations).to_string().into_bytes(),
-        ..crate::node::get("")
     }
 }
 

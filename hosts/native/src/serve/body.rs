@@ -4,9 +4,14 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use dayfly_engine::contract;
 use http_body_util::Full;
 use hyper::body::{Bytes, Frame, SizeHint};
+use hyper::http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use tokio::sync::mpsc;
+
+/// The most bytes that a request's body may have, as wit/api.wit says.
+pub const BODY_BYTES_MAX: usize = 2 << 20;
 
 /// The body of an answer.
 pub enum Body {
@@ -70,4 +75,24 @@ impl hyper::body::Body for Body {
             Self::Events(_) => SizeHint::default(),
         }
     }
+}
+
+pub(super) fn response_of(answer: contract::Response) -> Response<Body> {
+    let mut response = Response::new(Body::from(answer.body));
+    // A status outside of HTTP would be a bug of the component; the client is told that, not nothing.
+    *response.status_mut() = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    for (name, value) in answer.headers {
+        // Those of every answer are not read anew each time.
+        let name = match name.as_str() {
+            "content-type" => Ok(header::CONTENT_TYPE),
+            "dayfly-context" => Ok(HeaderName::from_static("dayfly-context")),
+            "dayfly-replica" => Ok(HeaderName::from_static("dayfly-replica")),
+            "etag" => Ok(header::ETAG),
+            _ => HeaderName::try_from(name),
+        };
+        if let (Ok(name), Ok(value)) = (name, HeaderValue::from_maybe_shared(Bytes::from(value))) {
+            response.headers_mut().append(name, value);
+        }
+    }
+    response
 }

@@ -67,7 +67,7 @@ impl Refusal {
             Self::BodyTooLarge => (
                 StatusCode::PAYLOAD_TOO_LARGE,
                 "body_too_large",
-                format!("a body holds at most {} bytes: send less at once", super::server::BODY_BYTES_MAX),
+                format!("a body holds at most {} bytes: send less at once", super::body::BODY_BYTES_MAX),
             ),
             Self::BodyTooSlow => (
                 StatusCode::REQUEST_TIMEOUT,

@@ -10,19 +10,18 @@ use dayfly_engine::{Gate, SystemWorld, Watched, World, contract};
 use dayfly_host::http::origin::Strangers;
 use dayfly_host::http::wait::{TYPE, Waits, is_read};
 use http_body_util::BodyExt;
-use hyper::body::{Body as _, Bytes, Incoming};
+use hyper::body::{Body as _, Incoming};
 use hyper::http::request::Parts;
 use hyper::http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
 use tracing::{debug, info};
 
+use super::body::{BODY_BYTES_MAX, response_of};
 use super::budget::{Charge, FREE_BYTES};
 use super::connection::Seat;
 use super::refusal::Refusal;
 use super::wake::{self, Woken};
 use super::{Body, page, request_id, strangers, waiting};
 
-/// The most bytes that a request's body may have, as wit/api.wit says.
-pub const BODY_BYTES_MAX: usize = 2 << 20;
 /// How long a client may take to send a body.
 const BODY_MAX: Duration = Duration::from_secs(30);
 /// Of a path, so many characters are logged.
@@ -306,24 +305,4 @@ fn request_of(parts: &Parts, path: String, body: Vec<u8>) -> contract::Request {
         headers: headers.collect(),
         body,
     }
-}
-
-pub(super) fn response_of(answer: contract::Response) -> Response<Body> {
-    let mut response = Response::new(Body::from(answer.body));
-    // A status outside of HTTP would be a bug of the component; the client is told that, not nothing.
-    *response.status_mut() = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    for (name, value) in answer.headers {
-        // Those of every answer are not read anew each time.
-        let name = match name.as_str() {
-            "content-type" => Ok(header::CONTENT_TYPE),
-            "dayfly-context" => Ok(HeaderName::from_static("dayfly-context")),
-            "dayfly-replica" => Ok(HeaderName::from_static("dayfly-replica")),
-            "etag" => Ok(header::ETAG),
-            _ => HeaderName::try_from(name),
-        };
-        if let (Ok(name), Ok(value)) = (name, HeaderValue::from_maybe_shared(Bytes::from(value))) {
-            response.headers_mut().append(name, value);
-        }
-    }
-    response
 }

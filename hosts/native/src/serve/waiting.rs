@@ -13,9 +13,9 @@ use hyper::http::{HeaderName, HeaderValue, Response};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::body::response_of;
 use super::budget::{Budget, FREE_BYTES};
 use super::connection::Seat;
-use super::server::response_of;
 use super::{Body, House, Refusal};
 
 /// Before another replica is asked in place of one that froze or ended.
