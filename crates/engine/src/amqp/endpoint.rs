@@ -10,7 +10,7 @@ use lapin::{Connection, ConnectionProperties};
 use tokio::time::timeout;
 
 use super::AmqpConfig;
-use super::refusal::{self};
+use super::refusal;
 use crate::broker::BrokerError;
 
 /// Where the broker is, and who asks.
