@@ -22,17 +22,23 @@ const REPOSITORY: &str = "dayfly-test-install";
 
 /// The large ones of the packages that are compiled again, since their sources lie elsewhere or the tests give them more features.
 /// Optimising them would take most of the time, and shows nothing about installing.
-const UNOPTIMISED: [&str; 10] = [
+const UNOPTIMISED: [&str; 16] = [
+    "chrono",
     "dayfly",
     "dayfly-cli",
+    "dayfly-conformance",
     "dayfly-engine",
     "dayfly-experiments",
+    "dayfly-host",
     "hyper",
     "lapin",
+    "object_store",
+    "p12-keystore",
     "rustix",
     "tokio",
     "ureq",
     "wasmtime",
+    "x509-parser",
 ];
 
 /// How long a write may take to reach the other replicas.

@@ -1,4 +1,4 @@
-//! Clippy on all code, tests included, and rustdoc. It leaves the processors to whatever else wants them.
+//! Clippy on all code, tests included, and rustdoc. Both run at low priority.
 
 use anyhow::Result;
 

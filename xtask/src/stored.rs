@@ -14,7 +14,7 @@ use crate::workspace::Workspace;
 /// Tells the test which folder to make, and whose content it is to have.
 const VARIABLE: &str = "DAYFLY_STORE";
 
-/// Builds and packages everything, starts a RabbitMQ, and has `tests/fixtures/stored/NAME` made, with the content of another one.
+/// Builds and packages everything, starts a RabbitMQ, and has `tests/integration/stored/NAME` made, with the content of another one.
 pub fn make(workspace: &Workspace, toolchain: &Toolchain, name: &str, like: &str) -> Result<()> {
     let is_of_name = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
     for name in [name, like] {

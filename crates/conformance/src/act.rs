@@ -44,7 +44,7 @@ pub enum Act {
     Clock(Clock),
     /// Deletes a replica's inbox at the broker.
     Unbind(Unbind),
-    /// Sets the counters of [`Traffic`] to zero.
+    /// Sets the counters of `Traffic` to zero.
     Mark(Mark),
 }
 

@@ -1,4 +1,4 @@
-//! The in-process broker: `dayfly-broker` behind a lock, with links that wait and faults on demand. It is the default.
+//! The in-process broker: `memory_broker` behind a lock, with links that wait and faults on demand. It is the default.
 //!
 //! Everything happens at once and under one lock; what a link has to hear is put where [`Link::next`] finds it. With a
 //! virtual clock and a seed for the faults, what it does follows from the calls made.

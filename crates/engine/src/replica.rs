@@ -1,4 +1,4 @@
-//! A replica that runs: an instance with its link to the broker, driven by a task of its own (see [`crate::drive`]).
+//! A replica that runs: an instance with its link to the broker, driven by a task of its own (see `crate::drive`).
 
 use std::fmt;
 use std::sync::Arc;

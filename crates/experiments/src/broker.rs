@@ -1,4 +1,4 @@
-//! The broker as replicas reach it: what its queues do is `dayfly-broker`'s; what lines, latencies, work and accidents make of it is
+//! The broker as replicas reach it: what its queues do is `memory_broker`'s; what lines, latencies, work and accidents make of it is
 //! added here. It is handed one event after the other, in the order of virtual time, and says what reaches which replica when.
 //!
 //! Of each copy of a message it is known what became of it ([`Tally`]); none is forgotten.

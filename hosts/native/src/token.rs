@@ -80,7 +80,7 @@ struct MakeArgs {
     #[arg(long, value_name = "TEXT")]
     subject: Option<String>,
 
-    /// Only for pages of this origin, such as https://shop.example; repeatable
+    /// Only for pages of this origin, such as `https://shop.example`; repeatable
     #[arg(long, value_name = "ORIGIN")]
     origin: Option<Vec<String>>,
 

@@ -75,7 +75,7 @@ mod tests {
     fn proofs() -> Proofs {
         let proof = |name: &str, path: &str, is_scenario| Proof { name: name.into(), path: path.into(), is_scenario };
         let both = vec![proof("a_kill", "crates/conformance/scenarios/x.toml", true), proof("f", "tests/y.rs", false)];
-        Proofs::from([("survives: a kill".to_owned(), both)])
+        Proofs::from([("survives: kill".to_owned(), both)])
     }
 
     fn chapters(ids: &[&str]) -> Vec<Chapter> {
@@ -84,31 +84,31 @@ mod tests {
 
     #[test]
     fn what_has_no_proof_and_what_is_no_promise_are_found() {
-        assert_eq!(unproven(&chapters(&["survives: a kill", "survives: a flood"]), &proofs()), ["survives: a flood"]);
-        assert!(unpromised(&chapters(&["survives: a kill"]), &proofs()).is_empty());
-        assert_eq!(unpromised(&chapters(&["survives: a flood"]), &proofs()), ["survives: a kill"]);
+        assert_eq!(unproven(&chapters(&["survives: kill", "survives: a flood"]), &proofs()), ["survives: a flood"]);
+        assert!(unpromised(&chapters(&["survives: kill"]), &proofs()).is_empty());
+        assert_eq!(unpromised(&chapters(&["survives: a flood"]), &proofs()), ["survives: kill"]);
     }
 
     #[test]
     fn tables_are_written_between_their_marks() {
         let document = format!("before\n{BEGIN}old\n{END}after\n");
-        let written = with_promises(&document, &chapters(&["survives: a kill"]), &proofs()).expect("marked");
+        let written = with_promises(&document, &chapters(&["survives: kill"]), &proofs()).expect("marked");
         let expected = format!(
             "before\n{BEGIN}\n### the chapter\n\n| promise | proven by |\n|---|---|\n\
-             | `survives: a kill` | `a_kill`, `tests/y.rs::f` |\n\n{END}after\n"
+             | `survives: kill` | `a_kill`, `tests/y.rs::f` |\n\n{END}after\n"
         );
         assert_eq!(written, expected);
-        assert_eq!(with_promises(&written, &chapters(&["survives: a kill"]), &proofs()).expect("marked"), written);
+        assert_eq!(with_promises(&written, &chapters(&["survives: kill"]), &proofs()).expect("marked"), written);
         assert!(with_promises("no marks", &chapters(&[]), &proofs()).is_err());
     }
 
     #[test]
     fn guarantees_point_at_their_proofs() {
         let document = "# D\n\n## What a write survives\n\n| what happens | a confirmed write | proven by |\n\
-            |---|---|---|\n| a `kill` | survives | old |\n\n## Next\n\n| a | b |\n|---|---|\n| c | d |\n";
+            |---|---|---|\n| a `kill`<!--kill--> | survives | old |\n\n## Next\n\n| a | b |\n|---|---|\n| c | d |\n";
         let written = with_guarantees(document, &proofs()).expect("proper");
-        let row = "| a `kill` | survives | [a_kill](../crates/conformance/scenarios/x.toml), [f](../tests/y.rs) |\n";
-        assert_eq!(written, document.replace("| a `kill` | survives | old |\n", row));
+        let row = "| a `kill`<!--kill--> | survives | [a_kill](../crates/conformance/scenarios/x.toml), [f](../tests/y.rs) |\n";
+        assert_eq!(written, document.replace("| a `kill`<!--kill--> | survives | old |\n", row));
         assert!(with_guarantees("# D\n\n## What a write survives\n\nnothing\n", &proofs()).is_err());
     }
 }

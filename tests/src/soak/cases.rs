@@ -3,7 +3,7 @@
 //!
 //! `ttl.rs` and `retry.rs` are the scripts, and `client.rs` sends their requests. `item.rs` and
 //! `model.rs` compute the expected values from docs/guarantees.md. A case checks responses while it
-//! runs and leaves a [`Record`], which the next checkpoint compares with every host.
+//! runs and leaves a `Record`, which the next checkpoint compares with every host.
 
 mod client;
 mod item;

@@ -12,7 +12,7 @@ use crate::types::{leaf, paging};
 use crate::values::cell::{Cell, DataType, PATH_MAX_BYTES, PATH_MAX_FIELDS};
 use crate::values::number;
 
-/// Applies an operation to the map, or nested map, at `at.path`. `lasting`: as in [`leaf::apply`].
+/// Applies an operation to the map, or nested map, at `at.path`. `lasting`: as in `leaf::apply`.
 pub fn apply(
     write: &mut Write<'_>,
     at: &Cell,

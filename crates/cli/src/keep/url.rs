@@ -86,7 +86,8 @@ fn linger(
     follow(response, base, begun + Duration::from_secs(seconds) / 2, tell)
 }
 
-/// Reads a stream of status lines to its end. Reports the first that is complete or after `deadline`.
+/// Reads a stream of status lines to its end. Reports the first one that is complete or arrives
+/// after `deadline`.
 fn follow(
     mut response: Response<Body>,
     base: &str,

@@ -9,7 +9,7 @@ use dayfly_amqp::Secret;
 
 use super::{Default, LAMBDA, SPIN, Setting, Value, environment_variable, spin_variable, table};
 
-/// An invalid setting. The message names its source and the valid values, and never shows the value.
+/// An invalid setting. The message names its source and the valid values, but not the value.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct SettingError(pub String);

@@ -389,7 +389,7 @@ mod tests {
         let folder = ScratchPath::new("file");
         fs::write(&folder, "").expect("it can be written");
         let error = Estate::open(folder.join("x")).expect_err("there is a file").to_string();
-        assert!(error.contains("dayfly-estate"), "{error}");
+        assert!(error.contains(&*folder.to_string_lossy()), "{error}");
         fs::remove_file(&folder).expect("it can be removed");
 
         // As an earlier version uses it, which locks subfolders alone.

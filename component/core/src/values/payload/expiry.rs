@@ -3,8 +3,8 @@
 //! | form | bytes |
 //! |---|---|
 //! | plain statement | stamp (8), deadline (6), target |
-//! | statement with a span | stamp (8), deadline (6), [`SPAN`], born (6), written (6), target |
-//! | cover | stamp (8), deadline (6), [`COVER`], count (2), dots (24 each), target |
+//! | statement with a span | stamp (8), deadline (6), `SPAN`, born (6), written (6), target |
+//! | cover | stamp (8), deadline (6), `COVER`, count (2), dots (24 each), target |
 //!
 //! Numbers are big-endian. The target is the type number of the item and, in a set, its element.
 //! The last two forms need member format 6. `store/lifetime.rs` gives them their meaning.
