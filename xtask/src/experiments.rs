@@ -70,7 +70,7 @@ mod tests {
             Choice { only: vec!["gset".to_owned(), "churn".to_owned()], large: true, threads: Some(1), out: None };
         let told = arguments(&workspace, &choice).expect("no repository is needed");
         let told: Vec<_> = told.iter().map(|argument| argument.to_string_lossy()).collect();
-        assert_eq!(told[..3], ["experiment", "tables", "/nowhere/experiments/tables.toml"]);
+        assert_eq!(told[..3], ["experiment", "tables", "/nowhere/crates/experiments/tables.toml"]);
         assert_eq!(told[3..7], ["--document", "/nowhere/docs/experiments.md", "--reports", "/target/experiments"]);
         assert_eq!(told[7..], ["--large", "--threads=1", "--only", "gset", "--only", "churn"]);
     }

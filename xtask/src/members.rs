@@ -84,7 +84,8 @@ mod tests {
         let workspace = Workspace::find()?;
         let native = tested_natively(&workspace)?;
         let tested = [native.iter().map(String::as_str).collect(), program::PACKAGES.to_vec(), vec![XTASK, SPIN_GUEST]];
-        let members = command::capture(workspace.cargo().args(["tree", "--workspace", "--depth", "0"]))?;
+        let members =
+            command::capture(workspace.cargo().args(["tree", "--workspace", "--edges", "normal", "--depth", "0"]))?;
         for member in members.lines().filter_map(|line| line.split_whitespace().next()) {
             let steps = tested.iter().flatten().filter(|name| **name == member);
             assert_eq!(steps.count(), 1, "{member}");
