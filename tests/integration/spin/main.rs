@@ -372,11 +372,11 @@ fn a_wrong_setting_is_told_by_the_name_of_its_variable() -> Result<()> {
         (vec![("broker", "")], vec!["broker is missing"]),
         (vec![("broker", tls.as_str()), ("broker_ca", "none")], vec!["broker_ca", "PEM"]),
         (vec![("token_keys", "a:hs256:short")], vec!["token-keys", "32 bytes"]),
-        (vec![("broker", "rabbit")], vec!["`broker`"]),
+        (vec![("broker", "rabbit")], vec!["broker must be amqp://"]),
         (vec![("broker", stranger.as_str())], vec!["broker", "password"]),
         (vec![("broker", nowhere.as_str())], vec!["broker", "vhost"]),
         (vec![("broker_address", "127.0.0.1:1")], vec!["broker_address", "allowed_outbound_hosts"]),
-        (vec![("confirm", "never")], vec!["confirm", "both, store, broker, local"]),
+        (vec![("confirm", "never")], vec!["confirm", "broker, local, stored, both, store"]),
         (vec![("frame_kib", "3")], vec!["frame_kib", "from 4 to 1024"]),
         (vec![("log_mib", "many")], vec!["log_mib", "a number"]),
     ];
