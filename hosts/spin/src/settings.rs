@@ -77,7 +77,11 @@ impl Settings {
     pub fn read(variable: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
         let values = Values::read(SPIN, |name| {
             let name = spin_variable(name);
-            let value = variable(&name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())?;
+            let mut value = variable(&name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())?;
+            // Released applications accept the URL scheme in any case.
+            if let Some(end) = value.find("://").filter(|_| name == table::BROKER.key) {
+                value[..end].make_ascii_lowercase();
+            }
             Some((value, Origin::Variable(name)))
         })?;
         let text = |setting| values.text_given(setting).map(str::to_owned);
@@ -141,7 +145,7 @@ mod tests {
             (settings.shared.frame_bytes, settings.shared.retention_ms, settings.shared.log_bytes),
             (65_536, 7_200_000, 0)
         );
-        let given = [("broker", " amqp://h "), ("confirm", "store"), ("repair_kib", "16384"), ("zone", "")];
+        let given = [("broker", " AMQP://h "), ("confirm", "store"), ("repair_kib", "16384"), ("zone", "")];
         let settings = read(&given).expect("settings");
         assert_eq!((settings.broker.as_str(), settings.shared.repair_bytes), ("amqp://h", 16 << 20));
     }
