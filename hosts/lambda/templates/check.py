@@ -62,7 +62,7 @@ def check_memory():
     places = {
         "sam/template.yaml": r"\n  MemoryMiB:\n.*\n    Default: (\d+)",
         "terraform/variables.tf": r'variable "memory_mib" {[^}]* default += (\d+)',
-        "../../commands/src/keep/mod.rs": r"default_value_t = (\d+).*\n    memory_mb:",
+        "../../../crates/cli/src/keep/mod.rs": r"default_value_t = (\d+).*\n    memory_mb:",
     }
     told = {place: int(re.search(pattern, (FOLDER / place).read_text())[1]) for place, pattern in places.items()}
     if len(set(told.values())) == 1:
