@@ -136,7 +136,7 @@ const FAMILIES: &[Family] = families! {
         "Whether the broker takes no messages from the replica (1): it is short of memory or disk, or a queue rejects them.";
     "dayfly_entries" Greatest, seen => seen.status.as_ref()?.entries as f64;
         "Live entries in the store.";
-    "dayfly_crypto" Greatest, seen => seen.status.as_ref()?.keys as f64;
+    "dayfly_keys" Greatest, seen => seen.status.as_ref()?.keys as f64;
         "Keys in the store.";
     "dayfly_writers" Greatest, seen => seen.status.as_ref()?.writers as f64;
         "Writers that the context names.";
@@ -158,9 +158,9 @@ const FAMILIES: &[Family] = families! {
         "Memory that writer metadata takes.";
     "dayfly_sequenced_key_bytes" Sum, seen => seen.status.as_ref()?.usage?.sequenced_keys as f64;
         "Memory that the automatic idempotency keys of client libraries take.";
-    "dayfly_engine::webhook_key_bytes" Sum, seen => seen.status.as_ref()?.usage?.caller_keys as f64;
+    "dayfly_caller_key_bytes" Sum, seen => seen.status.as_ref()?.usage?.caller_keys as f64;
         "Memory that the idempotency keys chosen by callers take.";
-    "dayfly_engine::webhook_key_limit_bytes" Sum, seen => seen.status.as_ref()?.usage?.caller_keys_limit as f64;
+    "dayfly_caller_key_limit_bytes" Sum, seen => seen.status.as_ref()?.usage?.caller_keys_limit as f64;
         "The budget for the idempotency keys chosen by callers.";
     "dayfly_views" Greatest, seen => seen.status.as_ref()?.views?.count as f64;
         "Views that are defined.";
