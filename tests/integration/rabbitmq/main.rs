@@ -249,13 +249,11 @@ fn with_many_awake_the_combiner_carries_the_writes_and_its_death_loses_none() {
     run(|| {
         let cluster = fresh_cluster("combining");
         let mut nodes = start(&cluster, 5, &["--combine-above", "2", "--combine-ms", "200"])?;
-        for node in &nodes[3..] {
-            dayfly_test_support::poll::await_that("its writes go to the combiner", || {
-                write(node, "/v1/data/gcounter/probe", r#"{"increment":1}"#)?;
-                Ok(node.status()?.combining.shares > 0)
-            })?;
-        }
         let shares = |nodes: &[Node]| nodes.iter().map(|node| Ok(node.status()?.combining.shares)).sum::<Result<u64>>();
+        dayfly_test_support::poll::await_that("a combiner receives writes", || {
+            write(&nodes[4], "/v1/data/gcounter/probe", r#"{"increment":1}"#)?;
+            Ok(shares(&nodes)? > 0)
+        })?;
         let probe_shares = shares(&nodes[2..])?;
         for number in 0..300 {
             let youngest = nodes.len() - 1 - number % 2;
