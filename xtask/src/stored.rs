@@ -14,7 +14,8 @@ use crate::workspace::Workspace;
 /// Tells the test which folder to make, and whose content it is to have.
 const VARIABLE: &str = "DAYFLY_STORE";
 
-/// Builds and packages everything, starts a RabbitMQ, and has `tests/integration/stored/NAME` made, with the content of another one.
+/// Builds all packages, starts RabbitMQ, and writes `tests/fixtures/stored/NAME` with the content
+/// of another fixture.
 pub fn make(workspace: &Workspace, toolchain: &Toolchain, name: &str, like: &str) -> Result<()> {
     let is_of_name = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
     for name in [name, like] {

@@ -3,6 +3,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use dayfly_engine::contract::Response;
+use dayfly_host::http::wait::{RETRY, STREAM_HEADERS};
 use serde_json::{Map, Value, json};
 
 /// An answer of Lambda holds at most 6 MiB of JSON; some of it is not body.
@@ -47,8 +48,8 @@ pub fn json(status: u16, body: &Value) -> Value {
 
 /// A stream without an event, after which a browser connects again. After an error it would not.
 pub fn empty_stream() -> Value {
-    let headers = json!({ "content-type": dayfly_host::http::wait::TYPE, "cache-control": "no-store" });
-    let body = String::from_utf8_lossy(dayfly_host::http::wait::RETRY);
+    let headers = Value::from_iter(STREAM_HEADERS);
+    let body = String::from_utf8_lossy(RETRY);
     json!({ "statusCode": 200, "headers": headers, "body": body, "isBase64Encoded": false })
 }
 

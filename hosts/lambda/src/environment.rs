@@ -14,7 +14,7 @@ const LINGER_SECONDS: (f64, f64) = (0.0, 900.0);
 const QUIET_SECONDS: (f64, f64) = (0.05, 60.0);
 /// How long it has to be quiet by default, before it is frozen. By then it has told its root (`effects.quiet` waits for
 /// that); whoever lacks something asks after a way to the broker and back, which takes less on one continent.
-const QUIET_USUAL: Duration = Duration::from_millis(250);
+const QUIET_DEFAULT: Duration = Duration::from_millis(250);
 /// How long making a connection may take: a client waits for it.
 const CONNECT_MS: u64 = 5_000;
 
@@ -130,7 +130,7 @@ fn linger(values: &Values) -> Result<Linger, SettingError> {
     let text = values.text(&table::LINGER);
     let parsed = match text.strip_prefix("quiet:") {
         Some(rest) => seconds(rest, QUIET_SECONDS).map(Linger::Quiet),
-        None if text == "quiet" => Some(Linger::Quiet(QUIET_USUAL)),
+        None if text == "quiet" => Some(Linger::Quiet(QUIET_DEFAULT)),
         None => seconds(text, LINGER_SECONDS).map(Linger::For),
     };
     let bound = format!(
@@ -160,7 +160,7 @@ mod tests {
         assert_eq!((environment.config.host.as_str(), environment.config.region.as_str()), ("lambda", "eu-north-1"));
         assert_eq!((environment.config.zone.as_str(), environment.config.name), ("", None));
         assert_eq!((environment.broker.cluster.as_str(), environment.broker.log_bytes), ("local", 0));
-        assert_eq!(environment.linger, Linger::Quiet(QUIET_USUAL));
+        assert_eq!(environment.linger, Linger::Quiet(QUIET_DEFAULT));
         assert_eq!(environment.confirm, Confirm::Broker);
     }
 

@@ -25,7 +25,6 @@ pub fn start(logging: &Logging) {
         // At `trace` it writes the paths and headers of the calls of triggers.
         .with_target("ureq", LevelFilter::OFF)
         .with_target("bootstrap", level)
-        .with_target("dayfly_engine::webhook", level)
         .with_target("dayfly_engine", level);
     let registry = tracing_subscriber::registry().with(targets);
     if logging.json {
