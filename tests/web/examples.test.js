@@ -76,13 +76,17 @@ test("Lambda and Spin share a counter", async (t) => {
   const [broker, cluster] = [setting("DAYFLY_TEST_BROKER"), clusterName()];
   // On SIGINT a platform also ends the processes that it has started.
   const platform = (name, args, options) =>
-    start(t, join(dirname(setting("DAYFLY")), `${name}-platform`), args, { stop: "SIGINT", ...options });
-  const lambda = await platform("lambda", ["--broker", broker, "--cluster", cluster, "--listen", "127.0.0.1:0"], {
-    env: { ...process.env, DAYFLY_BOOTSTRAP: join(setting("DAYFLY_TEST_LAMBDA"), "bootstrap") },
-    ready: /is at (\S+);/,
-  });
+    start(t, join(dirname(setting("DAYFLY")), name), args, { stop: "SIGINT", ...options });
+  const lambda = await platform(
+    "lambda-platform",
+    ["--broker", broker, "--cluster", cluster, "--listen", "127.0.0.1:0"],
+    {
+      env: { ...process.env, DAYFLY_BOOTSTRAP: join(setting("DAYFLY_TEST_LAMBDA"), "bootstrap") },
+      ready: /is at (\S+);/,
+    },
+  );
   const variables = [`broker=${broker}`, `broker_address=${new URL(broker).host}`, `cluster=${cluster}`];
-  const spin = await platform("spin", [
+  const spin = await platform("spin-emulator", [
     `--from=${setting("DAYFLY_SPIN_PACKAGE")}`,
     `--compiled=${ROOT}/target/spin/compiled`,
     ...variables.map((variable) => `--variable=${variable}`),
