@@ -23,6 +23,7 @@
 pub mod api;
 pub mod config;
 pub mod effect;
+#[path = "replica/folding/round.rs"]
 mod fold;
 pub mod http;
 mod ids;

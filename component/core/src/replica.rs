@@ -1,32 +1,48 @@
 //! A replica: the composition of the layers. Calls in, effects out.
 
+#[path = "replica/node/barrier.rs"]
 mod barrier;
+#[path = "replica/repair/compare.rs"]
 mod comparing;
 mod corrections;
 mod deadlines;
 mod expiry;
+#[path = "replica/triggers.rs"]
 mod firing;
 mod folding;
+#[path = "replica/node/former_totals.rs"]
 mod former_totals;
+#[path = "replica/node/writer_id.rs"]
 mod identity;
+#[path = "replica/node/inbox_check.rs"]
 mod inbox_check;
 mod incoming;
+#[path = "replica/node/join.rs"]
 mod joining;
 mod journal;
+#[path = "replica/leases.rs"]
 mod leasing;
+#[path = "replica/node/members.rs"]
 mod members;
 mod moving;
+#[path = "replica/repair/near.rs"]
 mod near;
+#[path = "replica/folding/rescue.rs"]
 mod outage;
 mod outgoing;
+#[path = "replica/views.rs"]
 mod programs;
+#[path = "replica/idempotency.rs"]
 mod rejections;
+#[path = "replica/repair.rs"]
 mod repairing;
 mod requests;
 mod sealing;
+#[path = "replica/node/broadcast.rs"]
 mod spreading;
 mod stored;
 mod tokens;
+#[path = "replica/watches.rs"]
 mod watching;
 
 use crate::api::{self, Answer, DroppedView, TrafficView};

@@ -1,6 +1,6 @@
 //! Triggers: which are waiting for their bounds, and when those that are due are to be handed to a replica.
 //!
-//! Definitions and runs are replicated. Whether a bound was reached is local until a run says so. `replica/firing.rs` does the sending
+//! Definitions and runs are replicated. Whether a bound was reached is local until a run says so. `replica/triggers.rs` does the sending
 //! and the acting.
 
 pub mod call;

@@ -67,7 +67,7 @@ fn find(store: &Store, ask: &Ask, fill_bytes: usize) -> Served {
             gather(store, ask.session, *range, Some(&lack.dots), fill_bytes, budget, &mut answers);
             Served { answers: mark_last(answers), only: Some(lack.dots), knows_more: lack.knows_more }
         }
-        // Answered in `replica/near.rs`, since such a request may change the state here.
+        // Answered in `replica/repair/near.rs`, since such a request may change the state here.
         Want::Missed(_) | Want::Near { .. } => Served { answers: Vec::new(), only: None, knows_more: false },
     }
 }

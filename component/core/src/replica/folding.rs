@@ -1,4 +1,4 @@
-//! Folding: when this replica may do what `fold.rs` finds due, and the writes of it.
+//! Folding: when this replica may do what `replica/folding/round.rs` finds due, and the writes of it.
 
 use super::Replica;
 use super::barrier::PROBE_MS;

@@ -2,7 +2,7 @@
 //! invariants* (2015).
 //!
 //! A counter has as many rights as its value. A lease sets some aside for one decrement, which removes it in the same transaction. So
-//! whoever has seen a lease subtracts its amount from then on, as the lease or as the decrement. `replica/leasing.rs` takes leases.
+//! whoever has seen a lease subtracts its amount from then on, as the lease or as the decrement. `replica/leases.rs` takes leases.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! A writer id on its way from a replica that has left to a successor (see `replica/identity.rs`).
+//! A writer id on its way from a replica that has left to a successor (see `replica/node/writer_id.rs`).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The entries that folding writes (see `fold.rs`). Sums stand beside their counters, all others in one cell, the *ledger*.
+//! The entries that folding writes (see `replica/folding/round.rs`). Sums stand beside their counters, all others in one cell, the *ledger*.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,8 @@
 //! The way of writes to all replicas: directly, through the combiner, or along an overlay.
 
+#[path = "../combiner.rs"]
 mod combined;
+#[path = "overlay.rs"]
 mod overlaid;
 
 use super::Replica;
