@@ -142,3 +142,28 @@ impl Config {
         }
     }
 }
+
+/// How long a writer id is used at most.
+pub(crate) const WRITER_MAX_MS: u64 = 3_600_000;
+
+/// The spans of time of folding, in milliseconds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pace {
+    /// How long a proposal stands before it is carried out.
+    pub wait_ms: u64,
+    /// Between two proposals.
+    pub round_ms: u64,
+    /// How long a writer id is used.
+    pub writer_ms: u64,
+    /// The age at which a writer is proposed: its last writes have spread by then.
+    pub age_ms: u64,
+}
+
+impl Pace {
+    pub fn of(config: &Config) -> Self {
+        // Ids tell their age only to the second.
+        let wait_ms = config.retention_ms.max(4_000) + config.skew_ms;
+        let writer_ms = WRITER_MAX_MS.min(wait_ms / 4);
+        Self { wait_ms, round_ms: wait_ms.div_ceil(4), writer_ms, age_ms: writer_ms + wait_ms / 8 + config.skew_ms }
+    }
+}

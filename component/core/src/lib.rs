@@ -15,7 +15,6 @@
 //! - `member`: who the replicas are, and who is awake.
 //! - `spread`: how new writes reach all replicas.
 //! - `repair`: how replicas find out what they lack, and get it.
-//! - `fold`: which old writers may be summed up and forgotten.
 //! - `replica`: one replica, made of all these.
 //!
 //! The files beside them are the contract with the host and its clients. docs/internals/architecture.md has the map.
@@ -23,8 +22,6 @@
 pub mod api;
 pub mod config;
 pub mod effect;
-#[path = "replica/folding/round.rs"]
-mod fold;
 pub mod http;
 mod ids;
 pub mod member;

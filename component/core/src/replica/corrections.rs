@@ -9,17 +9,14 @@
 //! Each is idempotent. For the first two the writer concerned acts at once. Others wait a moment,
 //! and step in only if it did not: it may be frozen or dead.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use super::Replica;
-use super::deadlines::Deadline;
-use crate::ids::dot::WriterId;
-use crate::refusal::Refusal;
-use crate::store::{ItemKey, TtlFormat, Write};
+use super::idempotency::Idempotency;
+use super::node::Node;
+use crate::store::{ItemKey, TtlFormat};
 use crate::time::{Timestamp, Turn};
 use crate::types::counter;
 use crate::types::expiry::Uncovered;
-use crate::types::retries::Retried;
 use crate::values::cell::Cell;
 use crate::values::payload::baseline::Baseline;
 use crate::wire::formats::Formats;
@@ -31,125 +28,73 @@ const TRIES: u8 = 16;
 
 /// What waits to be corrected.
 #[derive(Debug, Default)]
-pub(super) struct Corrections {
-    pub due: Option<Timestamp>,
-    /// Idempotency keys whose attempts need a write.
-    keys: BTreeSet<String>,
+pub struct Corrections {
+    due: Option<Timestamp>,
     /// Deleted totals that have come back, with the tries that are left.
     totals: Vec<(Cell, Baseline, u8)>,
     uncovered: BTreeMap<ItemKey, Uncovered>,
 }
 
-impl Replica {
-    /// Takes up what the store has noticed while it joined.
-    pub(super) fn plan_corrections(&mut self, turn: &mut Turn<'_>) {
-        // During a repair an entry that seems removed may just not have arrived.
-        if self.repair.is_complete() && !self.repair.is_partial() {
-            self.merge_attempts(turn.now);
-        }
-        for key in self.store.take_changed_items() {
-            if let Some(uncovered) = Uncovered::find(&self.store, &key) {
-                self.corrections.uncovered.insert(key, uncovered);
-                self.corrections.due = Some(turn.now);
-            }
-        }
-        for (cell, baseline) in self.store.take_returned_totals() {
-            if self.store.lacks_baseline(&cell, baseline) {
-                self.corrections.totals.push((cell, baseline, TRIES));
-            }
-        }
-        let Corrections { due, keys, totals, .. } = &mut self.corrections;
-        if due.is_none() && !(keys.is_empty() && totals.is_empty()) {
-            *due = Some(turn.now.plus_ms(WAIT_MS + (turn.chance)() % WAIT_MS));
-        }
+impl Corrections {
+    pub fn is_idle(&self) -> bool {
+        self.due.is_none()
     }
 
-    /// Removes stale entries at once, so that no read shows them. Cancelling an increment is a
-    /// write, which is only planned.
-    fn merge_attempts(&mut self, now: Timestamp) {
-        let before = self.store.root();
-        for (key, retried) in Retried::take_due(&mut self.store) {
-            let (cancellations, records) = (retried.cancellations(&self.store), retried.settled_records(&self.store));
-            let mut writers = cancellations.iter().map(|it| it.writer()).chain(records.iter().map(|it| it.writer));
-            if writers.any(|writer| self.writer == Some(writer)) || cancellations.iter().any(|it| it.is_urgent()) {
-                self.corrections.due = Some(now);
-            }
-            if !cancellations.is_empty() || !records.is_empty() {
-                self.corrections.keys.insert(key);
+    pub fn due(&self, node: &Node) -> Option<Timestamp> {
+        let due = self.due.filter(|_| node.is_whole())?;
+        Some(due).max(node.caught_up_at())
+    }
+
+    /// Takes up what the store has noticed while it joined.
+    pub fn plan(&mut self, node: &mut Node, idempotency: &mut Idempotency, turn: &mut Turn<'_>) {
+        // During a repair an entry that seems removed may just not have arrived.
+        if node.is_whole() && idempotency.merge_attempts(node) {
+            self.due = Some(turn.now);
+        }
+        for key in node.store.take_changed_items() {
+            if let Some(uncovered) = Uncovered::find(&node.store, &key) {
+                self.uncovered.insert(key, uncovered);
+                self.due = Some(turn.now);
             }
         }
-        if self.store.root() != before {
-            self.recent_roots.note(self.store.root());
+        for (cell, baseline) in node.store.take_returned_totals() {
+            if node.store.lacks_baseline(&cell, baseline) {
+                self.totals.push((cell, baseline, TRIES));
+            }
+        }
+        if self.due.is_none() && (idempotency.has_duplicates() || !self.totals.is_empty()) {
+            self.due = Some(turn.now.plus_ms(WAIT_MS + (turn.chance)() % WAIT_MS));
         }
     }
 
     /// Makes the corrections that are due by then, and still needed.
-    pub(super) fn make_corrections(&mut self, by: Timestamp, turn: &mut Turn<'_>) {
-        self.plan_corrections(turn);
-        if !self.is_due(Deadline::Correct, by) {
+    pub fn make(&mut self, node: &mut Node, idempotency: &mut Idempotency, by: Timestamp, turn: &mut Turn<'_>) {
+        self.plan(node, idempotency, turn);
+        if self.due(node).is_none_or(|at| at > by) {
             return;
         }
-        let Corrections { keys, totals, uncovered, due: _ } = std::mem::take(&mut self.corrections);
-        let [may_undo, may_subtract] =
-            [Formats::WITH_REPEATS, Formats::WITH_OBSERVED].map(|it| self.members.without(it, turn.now).is_none());
-        keys.iter().filter(|_| may_undo).for_each(|key| self.cancel_duplicates(key, turn));
+        let Self { totals, uncovered, due: _ } = std::mem::take(self);
+        let may_subtract = node.members.without(Formats::WITH_OBSERVED, turn.now).is_none();
+        idempotency.cancel_planned(node, turn);
         for (cell, baseline, tries) in totals {
-            if !may_subtract || !self.store.lacks_baseline(&cell, baseline) {
+            if !may_subtract || !node.store.lacks_baseline(&cell, baseline) {
                 continue;
             }
             let writer = baseline.up_to.writer;
-            let (newest, _) = counter::total_of(&self.store, &cell, writer).expect("the baseline applies to it");
-            if self.store.has_seen_up_to(writer, self.store.dot(newest).seq) {
-                self.correct(|write| Ok(write.put(&cell.baselines(), &baseline.payload())?), turn);
+            let (newest, _) = counter::total_of(&node.store, &cell, writer).expect("the baseline applies to it");
+            if node.store.has_seen_up_to(writer, node.store.dot(newest).seq) {
+                node.correct(|write| Ok(write.put(&cell.baselines(), &baseline.payload())?), turn);
             } else if tries > 0 {
-                self.corrections.totals.push((cell, baseline, tries - 1));
+                self.totals.push((cell, baseline, tries - 1));
             }
         }
-        if self.ttl_format(turn.now) == TtlFormat::Generations {
+        if node.ttl_format(turn.now) == TtlFormat::Generations {
             for (key, uncovered) in &uncovered {
-                self.correct(|write| uncovered.cover(write, key), turn);
+                node.correct(|write| uncovered.cover(write, key), turn);
             }
         }
-        if self.is_due(Deadline::Burst, turn.now) {
-            self.flush(turn);
-        }
-    }
-
-    fn cancel_duplicates(&mut self, key: &str, turn: &mut Turn<'_>) {
-        for retried in Retried::all(&self.store, key) {
-            // One by one, since together they may not fit a frame. Records go last, so that others
-            // can finish the work.
-            let records = retried.settled_records(&self.store);
-            for cancellation in retried.cancellations(&self.store) {
-                self.correct(|write| cancellation.write(write), turn);
-            }
-            if !records.is_empty() {
-                let writer = self.own_writer(turn);
-                self.drop_entries(writer, &records, turn);
-            }
-        }
-    }
-
-    /// Writes without a request, also into a full store. What is refused changes nothing.
-    pub(super) fn correct(&mut self, run: impl Fn(&mut Write<'_>) -> Result<(), Refusal>, turn: &mut Turn<'_>) {
-        let writer = self.own_writer(turn);
-        self.write_as(writer, run, turn);
-    }
-
-    /// The same under this id.
-    pub(super) fn write_as(
-        &mut self,
-        writer: WriterId,
-        run: impl Fn(&mut Write<'_>) -> Result<(), Refusal>,
-        turn: &mut Turn<'_>,
-    ) {
-        let run = |write: &mut Write<'_>, _| {
-            write.lift_limit();
-            run(write)
-        };
-        if let Ok((Some(made), ())) = self.transact(writer, None, run, turn) {
-            // Nothing is to be made again after a long freeze: others have the entries of this writer then, or never will.
-            self.outbox.add(made);
+        if node.burst_due(turn.now).is_some_and(|at| at <= turn.now) {
+            node.flush(turn);
         }
     }
 }

@@ -2,18 +2,16 @@
 //!
 //! Deadlines are computed from the state that they depend on, so none can be forgotten or left over.
 
-use super::Replica;
-use crate::fold::WRITER_MAX_MS;
+use super::triggers::ATTEMPTS_MAX;
+use super::{Replica, repair};
 use crate::spread::overlay::Overlay;
 use crate::time::{Timestamp, Turn};
+use crate::values::catalog::Catalog;
 use crate::views::TURN_ROWS;
 use crate::wire::frame::Body;
 
-/// How long after its last frame of writes a replica sends its root once more, so that a peer that missed the frame notices.
-pub(super) const CLOSING_BEAT_MS: u64 = 500;
-
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Deadline {
+pub enum Deadline {
     /// As combiner: publish the shares of the interval.
     Combined,
     /// Send the burst of own writes.
@@ -76,39 +74,48 @@ impl Deadline {
 impl Replica {
     /// Does what is due.
     pub(super) fn work(&mut self, turn: &mut Turn<'_>) {
-        self.members.expire(turn.now);
-        self.follow_ledger();
-        self.advance_time(turn.now);
+        self.node.members.expire(turn.now);
+        self.node.follow_ledger();
+        self.node.note_versions(turn.now);
+        self.collector.advance_time(&mut self.node, turn.now);
         if self.is_due(Deadline::Combined, turn.now) {
-            self.send_gathered(turn);
+            self.combiner.send_gathered(&mut self.node, turn);
         }
         if self.is_due(Deadline::Burst, turn.now) {
-            self.flush(turn);
+            self.node.flush(turn);
         }
         if self.is_due(Deadline::Resend, turn.now) {
-            self.send_again(turn.now, turn);
+            self.node.send_again(turn.now, turn);
         }
         if self.is_due(Deadline::CombinerSilent, turn.now) {
-            self.go_around_combiner(turn);
+            self.node.go_around_combiner(turn);
         }
-        if self.is_awake {
-            self.tend_repair(turn);
+        if self.node.is_awake {
+            repair::tick(&mut self.node, turn);
+            if self.node.repair.is_complete() {
+                self.recall_asleep();
+            }
+            if self.node.is_whole() {
+                self.redo(turn);
+                self.claims.give_back_orphans(&mut self.node, turn);
+            }
         }
-        self.end_repair(turn);
-        if !self.store.late.dropped.is_empty() && self.can_decide() && self.repair.is_idle() {
-            self.rescue(turn);
+        if self.anti_entropy.announce(&mut self.node, turn) {
+            // Responses no longer carry `dayfly-complete: false`.
+            self.watches.invalidate(&mut self.node.store);
         }
+        self.folding.rescue.rewrite(&mut self.node, turn);
         if self.is_due(Deadline::Fold, turn.now) {
-            self.look_at_folding(turn);
+            self.folding.tick(&mut self.node, turn);
         }
         if self.is_due(Deadline::Beat, turn.now) {
-            self.beat_at = None;
-            self.announce(Body::Beat, turn);
+            self.node.broadcast.beat_at = None;
+            self.node.announce(Body::Beat, turn);
         }
-        if self.is_awake {
-            self.tend_overlay(turn);
+        if self.node.is_awake {
+            self.node.tend_overlay(turn);
         }
-        if self.is_awake && self.repair.is_complete() {
+        if self.node.is_awake && self.node.repair.is_complete() {
             self.tend_log(turn);
         }
     }
@@ -116,90 +123,81 @@ impl Replica {
     /// Does what views, triggers and leases have due. It comes last in a call, since it follows from all that the call has changed.
     pub(super) fn run_programs(&mut self, turn: &mut Turn<'_>) {
         self.follow_changes(TURN_ROWS, turn);
-        if !self.is_awake {
+        if !self.node.is_awake {
             return;
         }
-        if !self.firing.is_idle() {
-            self.fire(turn);
+        if !self.triggers.is_idle() {
+            self.triggers.drop_overdue(turn.now);
+            for _ in 0..ATTEMPTS_MAX {
+                if !self.triggers.fire_next(&mut self.node, turn) {
+                    break;
+                }
+                // The same trigger may have been requested under a second id.
+                self.follow_changes(0, turn);
+            }
             self.follow_changes(TURN_ROWS, turn);
         }
         // Before the triggers, since nothing asks for another call when the check ends.
-        if self.inbox_check.is_pending() {
-            self.check_inbox(turn);
+        if self.node.inbox_check.is_pending() {
+            self.node.check_inbox(turn);
         }
-        if self.triggers.has_work() {
-            self.ask_to_fire(false, turn);
+        if self.triggers.conditions().has_work() {
+            self.triggers.ask_to_fire(&mut self.node, &self.views, &self.corrections, false, turn);
         }
         if !self.claims.is_empty() {
-            self.end_claims(false, turn);
+            self.claims.end_claims(&mut self.node, false, turn);
         }
-        self.rejections.expire(turn.now);
+        self.idempotency.expire(turn.now);
         if self.needs_inbox_check() {
-            self.check_inbox(turn);
+            self.node.check_inbox(turn);
         }
-        if self.store.has_ttls() || self.store.sequenced_key_bytes() > 0 || self.collector.is_waiting() {
-            self.collect_expired(turn);
-        }
+        self.collector.collect_expired(&mut self.node, turn);
         if self.needs_barrier() {
-            self.tend_barrier(turn);
+            self.node.tend_barrier(turn);
         }
     }
 
     fn needs_inbox_check(&self) -> bool {
         !self.claims.is_empty()
-            || !self.rejections.is_empty()
+            || self.idempotency.holds_requests()
             || self.collector.is_waiting()
-            || self.inbox_check.is_pending()
+            || self.node.inbox_check.is_pending()
     }
 
     fn needs_barrier(&self) -> bool {
-        self.needs_inbox_check() || !self.firing.is_idle()
+        self.needs_inbox_check() || !self.triggers.is_idle()
     }
 
     /// `None`: nothing is due at any time.
     // Every call asks for each deadline twice; inlined, the `match` costs nothing.
     #[inline(always)]
     fn due_at(&self, deadline: Deadline, now: Timestamp) -> Option<Timestamp> {
-        let is_whole = || self.repair.is_complete() && !self.repair.is_partial();
         match deadline {
-            Deadline::Combined => self.gathering.due(),
-            Deadline::Burst => match &self.overlay {
-                Some(overlay) => self.outbox.burst_dots().and(overlay.turn_at()),
-                None => self.outbox.burst_due(self.config.burst_ms, now),
-            },
-            Deadline::Resend => self.outbox.resend_due(),
-            Deadline::CombinerSilent => self.share_watch.due(self.config.combine_ms),
-            Deadline::Repair => self.repair.due().filter(|_| self.is_awake),
-            Deadline::Beat => self.beat_at,
-            Deadline::Overlay => self.overlay.as_ref().filter(|_| self.is_awake).and_then(Overlay::due),
-            Deadline::Snapshot => self.log.due().filter(|_| self.is_awake && self.repair.is_complete()),
+            Deadline::Combined => self.combiner.due(),
+            Deadline::Burst => self.node.burst_due(now),
+            Deadline::Resend => self.node.outbox.resend_due(),
+            Deadline::CombinerSilent => self.node.broadcast.share_watch.due(self.node.config.combine_ms),
+            Deadline::Repair => self.node.repair.due().filter(|_| self.node.is_awake),
+            Deadline::Beat => self.node.broadcast.beat_at,
+            Deadline::Overlay => self.node.overlay.as_ref().filter(|_| self.node.is_awake).and_then(Overlay::due),
+            Deadline::Snapshot => self.node.log.due().filter(|_| self.node.is_awake && self.node.repair.is_complete()),
             Deadline::LogCheck => {
-                let due = self.log_check.due(self.log.mark().snapshot)?;
-                (self.is_awake && self.repair.is_complete() && !self.log.wants_replay()).then_some(due)
+                let due = self.log_check.due(self.node.log.mark().snapshot)?;
+                (self.node.is_awake && self.node.repair.is_complete() && !self.node.log.wants_replay()).then_some(due)
             }
-            Deadline::Records => self.store.next_record_deadline().filter(|_| is_whole()).map(|at| self.local_time(at)),
-            Deadline::Expire => self.store.next_deadline().filter(|_| self.is_awake).map(|at| self.local_time(at)),
-            Deadline::Collect => self.collection_due(now),
-            Deadline::Correct => {
-                let due = self.corrections.due.filter(|_| is_whole())?;
-                Some(due).max(self.caught_up_at())
+            Deadline::Records => self.collector.records_due(&self.node),
+            Deadline::Expire => self.collector.expiry_due(&self.node),
+            Deadline::Collect => self.collector.collection_due(&self.node, now),
+            Deadline::Correct => self.corrections.due(&self.node),
+            Deadline::Fold => self.folding.due(&self.node, now),
+            Deadline::Views => (self.node.is_awake && self.views.are_behind()).then_some(now),
+            Deadline::Trigger => self.triggers.due(&self.node, now),
+            Deadline::Claim if self.node.is_awake && self.needs_inbox_check() => {
+                [self.claims.due(), self.idempotency.due(), self.node.inbox_check.due()].into_iter().flatten().min()
             }
-            Deadline::Fold => {
-                // A clock that jumps back must not put it off.
-                let is_far = self.folding.look_at.since_ms(now) > self.config.retention_ms + WRITER_MAX_MS;
-                self.can_decide().then_some(if is_far { now } else { self.folding.look_at })
-            }
-            Deadline::Views => (self.is_awake && self.views.are_behind()).then_some(now),
-            Deadline::Trigger if self.is_awake && (self.triggers.has_work() || !self.firing.is_idle()) => {
-                let at_once = self.next_to_fire().map(|_| now);
-                [at_once, self.triggers.next_ask(), self.firing.due()].into_iter().flatten().min()
-            }
-            Deadline::Claim if self.is_awake && self.needs_inbox_check() => {
-                [self.claims.due(), self.rejections.due(), self.inbox_check.due()].into_iter().flatten().min()
-            }
-            Deadline::Probe if self.is_awake && self.needs_barrier() => self.barrier.due(),
-            Deadline::Trigger | Deadline::Claim | Deadline::Probe => None,
-            Deadline::Alive => self.is_awake.then(|| now.plus_ms(self.config.retention_ms / 4)),
+            Deadline::Probe if self.node.is_awake && self.needs_barrier() => self.node.barrier.due(),
+            Deadline::Claim | Deadline::Probe => None,
+            Deadline::Alive => self.node.is_awake.then(|| now.plus_ms(self.node.config.retention_ms / 4)),
         }
     }
 
@@ -224,5 +222,39 @@ impl Replica {
             }
         }
         next
+    }
+
+    /// Passes the changes of the store on to views and triggers. Views then work on about so many rows.
+    #[inline]
+    pub(super) fn follow_changes(&mut self, rows: usize, turn: &mut Turn<'_>) {
+        if !self.node.store.feed.changes.is_empty() || self.views.has_news() {
+            self.follow(rows, turn);
+        }
+    }
+
+    fn follow(&mut self, rows: usize, turn: &mut Turn<'_>) {
+        let mut are_views_redefined = false;
+        for change in std::mem::take(&mut self.node.store.feed.changes) {
+            match Catalog::of(&change.cell) {
+                Some((Catalog::Views, _)) => are_views_redefined = true,
+                Some((Catalog::Triggers | Catalog::Runs, name)) => {
+                    self.triggers.reload(&self.node, name, turn);
+                }
+                Some((Catalog::Rights, _)) => {}
+                None => {
+                    self.views.note(&change);
+                    self.triggers.note(&change.cell.name);
+                }
+            }
+        }
+        if are_views_redefined {
+            self.views.redefine(&self.node.store);
+        }
+        self.views.advance(&self.node.store, rows, turn.now);
+        for name in std::mem::take(&mut self.views.changed) {
+            self.triggers.note(&name);
+            self.watches.note_view(&name);
+        }
+        self.node.store.feed.has_keys = !self.views.is_empty() || self.triggers.conditions().has_waiting();
     }
 }

@@ -1,71 +1,131 @@
-//! Delays the rejection of a write that may be a retry.
+//! Idempotency keys: recognizes retries, and merges attempts that two replicas have both applied.
+//! The records themselves are entries (`types/once.rs`, `types/retries.rs`).
 //!
-//! If the first attempt was applied elsewhere, its frame may still be in this replica's inbox, and
-//! a rejection would wrongly tell the client that nothing was applied. So the host holds the
-//! request, as it does for a lease, until the replica has read its inbox to the end.
+//! The rejection of a write that may be a retry is delayed. If the first attempt was applied
+//! elsewhere, its frame may still be in this replica's inbox, and a rejection would wrongly report
+//! that nothing was applied. So the host holds the request, as it does for a counter lease, until
+//! the replica has drained its inbox.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::Replica;
-use super::barrier::{Mark, PROBE_MS};
+use super::node::Node;
+use super::node::barrier::{Mark, PROBE_MS};
 use crate::refusal::Refusal;
 use crate::time::{Timestamp, Turn};
+use crate::types::once::Once;
+use crate::types::retries::Retried;
+use crate::wire::formats::Formats;
 
 /// The number that marks a request held here. Those of claims for rights are random.
-pub(super) const HELD: u64 = 0;
+pub const HELD: u64 = 0;
 /// After this time the client is told to retry.
 const TIMEOUT_MS: u64 = 2 * PROBE_MS as u64;
 const WAITING_MAX: usize = 1_000;
 
-/// The writes whose rejection waits for a probe, by idempotency key, with the time since when.
 #[derive(Debug, Default)]
-pub(super) struct Rejections(BTreeMap<String, (Mark, Timestamp)>);
+pub struct Idempotency {
+    /// The writes whose rejection waits for a probe, by key, with the time when the wait began.
+    held: BTreeMap<String, (Mark, Timestamp)>,
+    /// The keys with a duplicate attempt that a write has yet to cancel.
+    duplicated: BTreeSet<String>,
+}
 
-impl Rejections {
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+impl Idempotency {
+    pub fn has_duplicates(&self) -> bool {
+        !self.duplicated.is_empty()
     }
 
-    /// When the first of them times out.
+    pub fn holds_requests(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// When the first held request times out.
     pub fn due(&self) -> Option<Timestamp> {
-        self.0.values().map(|(_, began)| began.plus_ms(TIMEOUT_MS)).min()
+        self.held.values().map(|(_, began)| began.plus_ms(TIMEOUT_MS)).min()
     }
 
-    pub fn remove(&mut self, key: &str) {
-        self.0.remove(key);
+    pub fn release(&mut self, key: &str) {
+        self.held.remove(key);
     }
 
     pub fn expire(&mut self, now: Timestamp) {
-        self.0.retain(|_, (_, began)| now.0.abs_diff(began.0) < TIMEOUT_MS);
+        self.held.retain(|_, (_, began)| now.0.abs_diff(began.0) < TIMEOUT_MS);
     }
-}
 
-impl Replica {
     /// Decides the response to a write with this idempotency key that has failed a check. `claim`
-    /// is the number with which the host has repeated the request, and is cleared to hold it again.
-    pub(super) fn reject(
+    /// is the number with which the host has repeated the request.
+    pub fn reject(
         &mut self,
+        node: &mut Node,
         key: String,
         error: Refusal,
-        claim: &mut Option<u64>,
+        claim: Option<u64>,
         turn: &mut Turn<'_>,
     ) -> Refusal {
         if !error.may_follow_from_earlier_attempt() {
             return error;
         }
-        let waiting = self.rejections.0.remove(&key);
-        let has_timed_out = waiting.is_none() && *claim == Some(HELD);
-        if !self.can_decide() || self.outage.is_on() || has_timed_out || self.rejections.0.len() >= WAITING_MAX {
+        let waiting = self.held.remove(&key);
+        let has_timed_out = waiting.is_none() && claim == Some(HELD);
+        if !node.can_decide() || node.outage.is_on() || has_timed_out || self.held.len() >= WAITING_MAX {
             return Refusal::NotYet;
         }
-        let (mark, began) = waiting.unwrap_or_else(|| (self.barrier.mark(), turn.now));
-        if self.barrier.has_passed(mark) && self.inbox_check.is_whole() {
+        let (mark, began) = waiting.unwrap_or_else(|| (node.barrier.mark(), turn.now));
+        if node.barrier.has_passed(mark) && node.inbox_check.is_whole() {
             return error;
         }
-        self.rejections.0.insert(key, (mark, began));
-        if let Some(number) = claim.take() {
-            self.end_claim(number, turn);
-        }
+        self.held.insert(key, (mark, began));
         Refusal::Leasing(HELD)
+    }
+
+    /// Removes stale entries at once, so that no read shows them. Cancelling an increment is a
+    /// write, which is only planned. Returns whether that write is urgent.
+    pub fn merge_attempts(&mut self, node: &mut Node) -> bool {
+        let (before, mut is_urgent) = (node.store.root(), false);
+        for (key, retried) in Retried::take_due(&mut node.store) {
+            let (cancellations, records) = (retried.cancellations(&node.store), retried.settled_records(&node.store));
+            let mut writers = cancellations.iter().map(|it| it.writer()).chain(records.iter().map(|it| it.writer));
+            if writers.any(|writer| node.writer.id == Some(writer)) || cancellations.iter().any(|it| it.is_urgent()) {
+                is_urgent = true;
+            }
+            if !cancellations.is_empty() || !records.is_empty() {
+                self.duplicated.insert(key);
+            }
+        }
+        if node.store.root() != before {
+            node.recent_roots.note(node.store.root());
+        }
+        is_urgent
+    }
+
+    /// Makes the writes that [`Self::merge_attempts`] has planned.
+    pub fn cancel_planned(&mut self, node: &mut Node, turn: &mut Turn<'_>) {
+        let keys = std::mem::take(&mut self.duplicated);
+        if node.members.without(Formats::WITH_REPEATS, turn.now).is_none() {
+            keys.iter().for_each(|key| cancel_attempts(node, key, turn));
+        }
+    }
+}
+
+/// Keeps the record of a retried request for longer, if it is about to expire.
+pub fn extend_window(node: &mut Node, once: &Once, turn: &mut Turn<'_>) {
+    if once.needs_extension(&node.store, node.writer.key_retention) {
+        let (stamp, retention) = (node.writer.clock.tick(turn.now), node.writer.key_retention);
+        node.correct(|write| once.extend(write, stamp, retention), turn);
+    }
+}
+
+fn cancel_attempts(node: &mut Node, key: &str, turn: &mut Turn<'_>) {
+    for retried in Retried::all(&node.store, key) {
+        // One by one, since together they may not fit a frame. Records go last, so that others
+        // can finish the work.
+        let records = retried.settled_records(&node.store);
+        for cancellation in retried.cancellations(&node.store) {
+            node.correct(|write| cancellation.write(write), turn);
+        }
+        if !records.is_empty() {
+            let writer = node.own_writer(turn);
+            node.drop_entries(writer, &records, turn);
+        }
     }
 }

@@ -1,55 +1,31 @@
 //! Frames in: one handler for each kind.
 
 use super::Replica;
-use super::spreading::Way;
-use crate::ids::digest::Digest;
+use super::node::barrier::PROBE_MS;
+use super::node::members::{Root, Sender};
+use super::repair::compare;
+use crate::effect::Route;
 use crate::structures::codec::CodecError;
 use crate::time::Turn;
-use crate::wire::frame::{Body, Frame, HEADER_MAX_BYTES, Refused};
-use crate::wire::record::Record;
+use crate::wire::frame::{Body, Combined, Frame, HEADER_MAX_BYTES, OverlayDelta, Refused};
 use crate::wire::writes::Writes;
-
-/// The sender of a frame, by its header.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Sender<'a> {
-    pub record: &'a Record,
-    pub complete: bool,
-    pub root: Digest,
-    pub bytes: usize,
-}
-
-impl<'a> Sender<'a> {
-    pub fn name(self) -> &'a str {
-        &self.record.name
-    }
-}
-
-/// Whether the root in a frame can be compared.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Root {
-    /// It is from before a freeze, or of no use for another reason.
-    Old,
-    /// It is from the midst of a repair. With a combiner the sender would send no later one soon.
-    Passing,
-    Current,
-}
 
 impl Replica {
     /// Decodes a frame with [`Frame::open`]. Others are counted.
     pub(super) fn open<'a>(&mut self, body: &'a [u8]) -> Option<(Frame, Writes<'a>)> {
-        self.counts.received.frames += 1;
-        self.counts.received.bytes += body.len() as u64;
-        let frame = if body.len() > self.frame_max_bytes() + HEADER_MAX_BYTES {
+        self.node.counts.received.frames += 1;
+        self.node.counts.received.bytes += body.len() as u64;
+        let frame = if body.len() > self.node.frame_max_bytes() + HEADER_MAX_BYTES {
             Err(Refused::Codec(CodecError::Long))
         } else {
-            Frame::open(body, &self.config.cluster)
+            Frame::open(body, &self.node.config.cluster)
         };
         match frame {
             Ok(opened) => return Some(opened),
-            Err(Refused::OtherCluster) => self.counts.dropped.other_cluster += 1,
-            Err(Refused::Codec(CodecError::Version(_))) => self.counts.dropped.other_version += 1,
+            Err(Refused::OtherCluster) => self.node.counts.dropped.other_cluster += 1,
+            Err(Refused::Codec(CodecError::Version(_))) => self.node.counts.dropped.other_version += 1,
             Err(Refused::Codec(CodecError::Short | CodecError::Long | CodecError::Broken(_))) => {
-                self.counts.dropped.broken += 1;
+                self.node.counts.dropped.broken += 1;
             }
         }
         None
@@ -58,97 +34,142 @@ impl Replica {
     /// Handles a frame of so many bytes, with its writes.
     pub(super) fn take_in(&mut self, frame: Frame, writes: Writes<'_>, bytes: usize, turn: &mut Turn<'_>) {
         let Frame { era: _, sender, complete, root, log, body } = frame;
-        self.log.merge(log);
+        self.node.log.merge(log);
         let from = Sender { record: &sender, complete, root, bytes };
         match body {
             Body::Beat => self.take_beat(from, turn),
             Body::Wake => self.take_wake(from, turn),
             Body::Delta(_) => self.take_delta(from, writes, turn),
             Body::Lease(_) => self.take_lease(from, writes, turn),
-            Body::Fire(name, id) => self.take_fire(from, &name, id, turn),
-            Body::Share(_) => self.take_share(from, &writes.into_chunk(), turn),
+            Body::Fire(name, id) => self.triggers.take_fire(&mut self.node, from, &name, id, turn),
+            Body::Share(_) => {
+                self.combiner.take_share(&mut self.node, self.calls.messages, from, &writes.into_chunk(), turn)
+            }
             Body::Combined(combined) => self.take_combined(from, combined, writes, turn),
             Body::Link(link) => self.take_link(from, link, turn),
-            Body::Ask(ask) => self.take_ask(from, &ask, turn),
-            Body::Answer(answer) => self.take_answer(from, &answer, writes, turn),
-            Body::Near(near) => self.take_near(from, near, turn),
+            Body::Ask(ask) => self.anti_entropy.take_ask(&mut self.node, from, &ask, turn),
+            Body::Answer(answer) => self.anti_entropy.take_answer(&mut self.node, from, &answer, writes, turn),
+            Body::Near(near) => self.anti_entropy.take_near(&mut self.node, from, near, turn),
             Body::Members(members) => {
-                if self.hear(from, Root::Passing, turn) {
-                    self.members.has_list = true;
-                    self.take_members(&members, Some(from.name()), turn);
+                if self.node.hear(from, Root::Passing, turn) {
+                    self.node.members.has_list = true;
+                    self.node.take_members(&members, Some(from.name()), turn);
                 }
             }
             Body::Probe(number) => self.take_probe(from, number, turn),
-            Body::Handover(handover) => self.take_handover(handover, turn.now),
-            Body::SnapshotDue => self.log.begin(self.messages, turn.now),
+            Body::Handover(handover) => self.node.take_handover(handover, turn.now),
+            Body::SnapshotDue => self.node.log.begin(self.calls.messages, turn.now),
         }
     }
 
     fn take_beat(&mut self, from: Sender<'_>, turn: &mut Turn<'_>) {
-        self.log.grow(from.bytes);
-        if self.hear(from, Root::Current, turn) {
-            self.compare(from, turn);
+        self.node.log.grow(from.bytes);
+        if self.node.hear(from, Root::Current, turn) {
+            compare::with_peer(&mut self.node, from, turn);
         }
     }
 
     fn take_wake(&mut self, from: Sender<'_>, turn: &mut Turn<'_>) {
-        self.log.grow(from.bytes);
-        if self.hear(from, Root::Old, turn) {
-            self.offer_writer(from, turn);
+        self.node.log.grow(from.bytes);
+        if self.node.hear(from, Root::Old, turn) {
+            self.node.offer_writer(from, turn);
         }
     }
 
     fn take_delta(&mut self, from: Sender<'_>, writes: Writes<'_>, turn: &mut Turn<'_>) {
-        self.log.grow(from.bytes);
-        if self.hear(from, Root::Current, turn) {
-            self.take_writes(writes, turn);
-            self.compare(from, turn);
+        self.node.log.grow(from.bytes);
+        if self.node.hear(from, Root::Current, turn) {
+            self.node.take_writes(writes, turn);
+            compare::with_peer(&mut self.node, from, turn);
         }
     }
 
     /// Its root is not compared: where other writes go through the combiner, it differs from those of all receivers.
     fn take_lease(&mut self, from: Sender<'_>, writes: Writes<'_>, turn: &mut Turn<'_>) {
-        self.log.grow(from.bytes);
-        if self.hear(from, Root::Old, turn) {
-            self.take_writes(writes, turn);
+        self.node.log.grow(from.bytes);
+        if self.node.hear(from, Root::Old, turn) {
+            self.node.take_writes(writes, turn);
         }
     }
 
-    /// Whether this replica sent the frame, as it receives its own frames to everyone too.
-    pub(super) fn is_own(&mut self, from: Sender<'_>) -> bool {
-        let is_own = from.name() == self.name && from.record.incarnation == self.incarnation;
-        self.counts.dropped.own += u64::from(is_own);
-        is_own
+    fn take_probe(&mut self, from: Sender<'_>, number: u64, turn: &mut Turn<'_>) {
+        if !self.node.is_own(from) {
+            self.take_peers_probe(from, number, turn);
+        } else if self.node.barrier.receive(number, turn.now) {
+            self.node.inbox_check.reset_count();
+        } else {
+            self.folding.take_probe(&mut self.node, number, turn);
+        }
     }
 
-    /// Notes the record and the root of the sender. Gives false if that is this replica.
-    pub(super) fn hear(&mut self, from: Sender<'_>, root: Root, turn: &mut Turn<'_>) -> bool {
-        if self.is_own(from) {
-            return false;
+    /// Handles a peer's inbox check, or its response to ours.
+    fn take_peers_probe(&mut self, from: Sender<'_>, number: u64, turn: &mut Turn<'_>) {
+        if from.complete && self.node.inbox_check.take_response(from.name(), number, turn.now) {
+            self.node.hear(from, Root::Current, turn);
+            compare::with_peer(&mut self.node, from, turn);
+        } else if self.node.hear(from, Root::Old, turn)
+            && from.name() != self.node.name
+            && let Some(number) = self.node.inbox_check.response_to(number)
+        {
+            self.node.send(Route::One(from.name().to_owned()), Body::Probe(number), Some(PROBE_MS), turn);
         }
-        self.inbox_check.count(from.bytes);
-        let name = from.name();
-        if name == self.name {
-            // Sent by an earlier incarnation.
-            return true;
+    }
+
+    fn take_combined(
+        &mut self,
+        from: Sender<'_>,
+        Combined { members, tally, chunk: _ }: Combined,
+        writes: Writes<'_>,
+        turn: &mut Turn<'_>,
+    ) {
+        self.node.log.grow(from.bytes);
+        self.node.broadcast.share_watch.heard(from.root == self.node.store.root(), turn.now);
+        if self.node.hear(from, Root::Current, turn) {
+            self.node.take_members(&members, None, turn);
+            self.node.take_writes(writes, turn);
+            self.anti_entropy.join_tally(&mut self.node, tally);
+            compare::with_combiner(&mut self.node, from, turn);
         }
-        if self.members.observe(from.record, turn.now) {
-            self.pass_on_member(name, None, turn);
+    }
+
+    fn take_link(&mut self, sender: Sender<'_>, link: OverlayDelta, turn: &mut Turn<'_>) {
+        if self.node.is_own(sender) {
+            return;
         }
-        let is_loading = from.root == Digest::STILL_LOADING;
-        if self.asleep.is_none() {
-            // A replica that still has its state from before a long freeze does not wait for others in the same situation.
-            self.repair.hear_loading(name, is_loading, turn.now);
+        let (from, Sender { record, complete, root, .. }) = (sender.name(), sender);
+        if from == self.node.name {
+            // Sent to itself by an earlier incarnation without neighbours.
+            if let Some(chunk) = self.node.resolve(link.chunk) {
+                self.node.make_room(&chunk, turn);
+                self.node.join(&chunk, None, turn);
+            }
+            return;
         }
-        let is_comparable = match root {
-            Root::Old => false,
-            Root::Passing => self.way(turn.now) != Way::Combined,
-            Root::Current => true,
+        if self.node.members.observe(record, turn.now) {
+            self.node.pass_on_member(from, Some(from), turn);
+        }
+        self.node.repair.hear(from, turn.now);
+        let is_overlaid = self.node.overlay.is_some();
+        self.node.members.heard(from, complete, (!is_overlaid).then_some(root), turn.now);
+        let mut may_lack = match &mut self.node.overlay {
+            Some(overlay) => overlay.hear(record, complete, root, &link, turn.now),
+            None => false,
         };
-        // In an overlay roots are compared separately, once there are no writes.
-        let is_comparable = is_comparable && self.overlay.is_none() && !is_loading;
-        self.members.heard(name, from.complete, is_comparable.then_some(from.root), turn.now);
-        self.repair.hear(name, turn.now);
-        true
+        if !link.chunk.is_empty() {
+            match self.node.resolve(link.chunk) {
+                Some(chunk) => {
+                    self.node.make_room(&chunk, turn);
+                    self.node.join(&chunk, Some(from), turn);
+                    if let Some(overlay) = &mut self.node.overlay {
+                        overlay.knows(from, chunk.parts.iter().map(|part| part.writer));
+                    }
+                }
+                None => may_lack = true,
+            }
+        }
+        compare::with_peer(&mut self.node, sender, turn);
+        if may_lack && is_overlaid {
+            self.node.suspect_neighbour(from, turn);
+        }
     }
 }

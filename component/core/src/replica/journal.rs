@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Replica;
+use super::node::Node;
 use crate::effect::Part;
 use crate::ids::digest::Digest;
 use crate::ids::dot::WriterId;
@@ -18,7 +18,7 @@ const DELTA_MAX_FRAMES: usize = 4;
 
 /// The state as of the last delta, without its values.
 #[derive(Debug, Default)]
-pub(super) struct Journal {
+pub struct Journal {
     digest: Option<Digest>,
     save_version: u64,
     writers: BTreeMap<WriterId, Reported>,
@@ -31,29 +31,24 @@ struct Reported {
     dead: Intervals,
 }
 
-impl Replica {
-    /// Makes the next delta start from the present state.
-    pub fn reset_journal(&mut self) {
-        self.journal.advance(&mut self.store);
+impl Journal {
+    pub fn reset(&mut self, node: &mut Node) {
+        self.advance(&mut node.store);
     }
 
-    /// Returns the changes since the last call as one unsealed part per writer, or `None` if they
-    /// are so large that the host should store a checkpoint instead.
-    pub fn take_journal(&mut self) -> Option<Vec<Part>> {
-        let dots = self.journal.advance(&mut self.store);
-        let max_bytes = DELTA_MAX_FRAMES * self.frame_max_bytes();
-        if self.store.cut_down(Range::ALL, Some(&dots), max_bytes).nth(1).is_some() {
+    pub fn take(&mut self, node: &mut Node) -> Option<Vec<Part>> {
+        let dots = self.advance(&mut node.store);
+        let max_bytes = DELTA_MAX_FRAMES * node.frame_max_bytes();
+        if node.store.cut_down(Range::ALL, Some(&dots), max_bytes).nth(1).is_some() {
             return None;
         }
         let part = |(writer, seqs): (WriterId, Intervals)| Part {
             key: format!("{:032x}-delta", { writer.0 }),
-            chunk: self.store.extract(&DotSet::from_iter([(writer, seqs)])).encode(),
+            chunk: node.store.extract(&DotSet::from_iter([(writer, seqs)])).encode(),
         };
         Some(dots.into_iter().map(part).collect())
     }
-}
 
-impl Journal {
     /// Returns the dots that were first seen, or died, since the last call.
     fn advance(&mut self, store: &mut Store) -> DotSet {
         let mut changed = DotSet::default();

@@ -1,9 +1,10 @@
 //! Moving to a fresh instance, since an instance never gives back memory.
 
-use super::{Counts, Replica};
-use crate::config::Config;
+use super::Replica;
+use super::node::{Counts, Node};
+use super::repair::AntiEntropy;
+use crate::config::{Config, WRITER_MAX_MS};
 use crate::effect::{Effects, FrameId};
-use crate::fold::WRITER_MAX_MS;
 use crate::ids::clock::{Clock, Stamp};
 use crate::ids::digest::Digest;
 use crate::ids::dot::WriterId;
@@ -22,54 +23,64 @@ const PIECE_BYTES: usize = 1 << 20;
 impl Replica {
     /// Packs all that another instance needs to continue this replica: a head, the members, and the state. `None`: not now.
     pub fn pack(&self, now: Timestamp) -> Option<Vec<Vec<u8>>> {
-        let is_alone = self.overlay.is_none()
-            && self.unread.is_empty()
+        let is_alone = self.node.overlay.is_none()
+            && !self.anti_entropy.has_unread()
             && self.log_check.is_done()
-            && !self.triggers.is_imminent(now)
-            && !self.share_watch.is_owed()
-            && self.store.late.dots.is_empty();
-        if !self.is_awake || self.is_loading() || self.repair.is_partial() || !self.has_nothing_under_way() || !is_alone
+            && !self.triggers.conditions().is_imminent(now)
+            && !self.node.broadcast.share_watch.is_owed()
+            && self.node.store.late.dots.is_empty();
+        if !self.node.is_awake
+            || self.node.is_loading()
+            || self.node.repair.is_partial()
+            || !self.has_nothing_under_way()
+            || !is_alone
         {
             return None;
         }
-        let mut members = self.members.current(now);
+        let mut members = self.node.members.current(now);
         let rosters = std::iter::from_fn(|| {
             let roster = Roster::fill(&mut members, PIECE_BYTES);
             (!roster.is_empty()).then(|| roster.as_bytes().to_vec())
         });
         let rosters: Vec<Vec<u8>> = rosters.collect();
-        let state = self.store.walk_down(Range::ALL, None, PIECE_BYTES).map(|piece| piece.chunk.encode());
+        let state = self.node.store.walk_down(Range::ALL, None, PIECE_BYTES).map(|piece| piece.chunk.encode());
         let head = self.write_head(rosters.len());
         Some([head].into_iter().chain(rosters).chain(state).collect())
     }
 
     fn write_head(&self, rosters: usize) -> Vec<u8> {
         let mut out = Writer::new();
-        out.text(&self.name);
-        out.number(self.incarnation);
-        out.number(self.clock.last().0);
-        out.flag(self.writer.is_some());
-        if let Some(id) = self.writer {
+        out.text(&self.node.name);
+        out.number(self.node.incarnation);
+        out.number(self.node.writer.clock.last().0);
+        out.flag(self.node.writer.id.is_some());
+        if let Some(id) = self.node.writer.id {
             out.wide(id.0);
-            let removed = &self.store.removed_totals.cells;
+            let removed = &self.node.store.removed_totals.cells;
             out.number(removed.len() as u64);
             removed.iter().for_each(|cell| out.number((*cell).into()));
         }
-        out.flag(self.beat_at.is_some());
-        out.number(self.beat_at.unwrap_or_default().0);
-        let LogMark { snapshot, bytes } = self.log.mark();
-        [self.outbox.last_id().0, snapshot, bytes].into_iter().for_each(|number| out.number(number));
-        out.flag(self.log.is_kept());
-        let others = [self.log.written, self.messages, self.link_numbers, self.awake_until.0, rosters as u64];
+        out.flag(self.node.broadcast.beat_at.is_some());
+        out.number(self.node.broadcast.beat_at.unwrap_or_default().0);
+        let LogMark { snapshot, bytes } = self.node.log.mark();
+        [self.node.outbox.last_id().0, snapshot, bytes].into_iter().for_each(|number| out.number(number));
+        out.flag(self.node.log.is_kept());
+        let others = [
+            self.node.log.written,
+            self.calls.messages,
+            self.node.broadcast.link_numbers,
+            self.node.awake_until.0,
+            rosters as u64,
+        ];
         others.into_iter().for_each(|number| out.number(number));
-        let mut counts = self.counts;
+        let mut counts = self.node.counts;
         counts.all().into_iter().for_each(|count| out.number(*count));
         // Without them a replica that lacks something would take itself for quiet, and not ask.
-        let suspected = self.repair.suspected();
+        let suspected = self.node.repair.suspected();
         out.number(suspected.len() as u64);
         for name in suspected {
             out.text(name);
-            let root = self.members.told_by(name);
+            let root = self.node.members.told_by(name);
             out.flag(root.is_some());
             root.unwrap_or_default().0.into_iter().for_each(|half| out.number(half));
         }
@@ -87,25 +98,25 @@ impl Replica {
 
     fn take_up(&mut self, head: &[u8], rest: &[Vec<u8>], turn: &mut Turn<'_>) -> Result<(), CodecError> {
         let mut head = Reader::new(head);
-        self.name = head.text()?.to_owned();
-        self.incarnation = head.number()?;
-        self.clock = Clock::after(Stamp(head.number()?));
+        self.node.name = head.text()?.to_owned();
+        self.node.incarnation = head.number()?;
+        self.node.writer.clock = Clock::after(Stamp(head.number()?));
         if head.flag()? {
             let id = WriterId(head.wide()?);
-            self.writer = Some(id);
+            self.node.writer.id = Some(id);
             let cells = (0..head.number()?).map(|_| head.small()).collect::<Result<_, _>>()?;
-            self.store.removed_totals = RemovedTotals { writer: Some(id), cells };
+            self.node.store.removed_totals = RemovedTotals { writer: Some(id), cells };
         }
         let (is_to_beat, beat_at) = (head.flag()?, Timestamp(head.number()?));
-        self.beat_at = is_to_beat.then_some(beat_at);
-        self.outbox = Outbox::after(FrameId(head.number()?));
+        self.node.broadcast.beat_at = is_to_beat.then_some(beat_at);
+        self.node.outbox = Outbox::after(FrameId(head.number()?));
         let mark = LogMark { snapshot: head.number()?, bytes: head.number()? };
-        self.log = Log::resumed(self.config.log_bytes, mark, head.flag()?, head.number()?);
-        self.messages = head.number()?;
-        self.link_numbers = head.number()?;
-        self.awake_until = Timestamp(head.number()?);
+        self.node.log = Log::resumed(self.node.config.log_bytes, mark, head.flag()?, head.number()?);
+        self.calls.messages = head.number()?;
+        self.node.broadcast.link_numbers = head.number()?;
+        self.node.awake_until = Timestamp(head.number()?);
         let rosters = usize::try_from(head.number()?).map_err(|_| CodecError::Short)?;
-        for count in self.counts.all() {
+        for count in self.node.counts.all() {
             *count = head.number()?;
         }
         let mut suspected = Vec::new();
@@ -118,26 +129,27 @@ impl Replica {
         let (rosters, state) = rest.split_at_checked(rosters).ok_or(CodecError::Short)?;
         for roster in rosters {
             for (name, member) in Roster::from_bytes(roster)?.iter() {
-                self.members.observe_told(name, member, turn.now);
+                self.node.members.observe_told(name, member, turn.now);
             }
         }
         for chunk in state {
-            self.join_writes(Writes::of_chunk(chunk)?, turn);
+            self.node.join_writes(Writes::of_chunk(chunk)?, turn);
         }
         // The other instance may have accepted ids that were made until now, by a clock that is ahead.
-        self.spares.forgotten_until = turn.now.plus_ms(WRITER_MAX_MS);
-        self.follow_ledger();
-        self.repair = Repair::complete(Self::bounds(&self.config));
+        self.node.writer.spares.forgotten_until = turn.now.plus_ms(WRITER_MAX_MS);
+        self.node.follow_ledger();
+        self.node.repair = Repair::complete(Node::bounds(&self.node.config));
         for (name, root) in suspected {
-            if let Some(member) = self.members.get(name) {
+            if let Some(member) = self.node.members.get(name) {
                 let complete = member.complete;
-                self.members.heard(name, complete, root, turn.now);
+                self.node.members.heard(name, complete, root, turn.now);
             }
-            self.repair.suspect(name, turn);
+            self.node.repair.suspect(name, turn);
         }
         // The other instance may have been in doubt.
-        self.inbox_check.doubt();
-        (self.is_awake, self.has_told_complete) = (true, true);
+        self.node.inbox_check.doubt();
+        self.node.is_awake = true;
+        self.anti_entropy = AntiEntropy::new(true);
         Ok(())
     }
 }

@@ -1,11 +1,17 @@
-//! Requests for repair, own and received, and their responses.
+//! Repair (anti-entropy): connects the sessions of [`crate::repair`] to the store and the broker.
+//!
+//! `compare` finds peers whose state digest differs. This module sends and serves the requests that
+//! follow, and `near` has the fast path for states that are nearly equal.
 
-use super::Replica;
-use super::deadlines::{CLOSING_BEAT_MS, Deadline};
-use super::incoming::{Root, Sender};
-use super::spreading::Way;
+pub mod compare;
+mod near;
+
+use super::node::Node;
+use super::node::broadcast::{CLOSING_BEAT_MS, Way};
+use super::node::members::{Root, Sender};
 use crate::effect::Route;
 use crate::ids::intervals::DotSet;
+use crate::ids::ranges::Ranges;
 use crate::member::News;
 use crate::repair::holdback::Removals;
 use crate::repair::requests::{Peers, Question};
@@ -13,117 +19,106 @@ use crate::repair::responses::Reply;
 use crate::repair::serve::{Served, serve};
 use crate::time::Turn;
 use crate::wire::formats::Formats;
-use crate::wire::frame::{Answer, Ask, Body, Want};
+use crate::wire::frame::{ASK_AHEAD_MS, Answer, Ask, Body, Want};
+use crate::wire::tally::Tally;
 use crate::wire::writes::Writes;
 
 /// How long the broker keeps a response: no session waits longer.
-pub(super) const ANSWER_MS: u32 = 16_000;
+const ANSWER_MS: u32 = 16_000;
 
-impl Replica {
-    /// Sends the requests that are due, and does what has to wait until this replica is complete.
-    pub(super) fn tend_repair(&mut self, turn: &mut Turn<'_>) {
-        if self.is_due(Deadline::Repair, turn.now) {
-            self.ask(turn);
-        }
-        for name in self.repair.take_silent() {
-            self.members.silence(&name);
-            self.look_further(turn);
-        }
-        if self.repair.is_complete() {
-            self.recall_asleep();
-        }
-        if self.repair.is_complete() && !self.repair.is_partial() {
-            self.redo(turn);
-            self.give_back_orphans(turn);
-        }
+const MAX_LIST_REQUESTS: u8 = 3;
+
+/// The most counts kept for unknown writers. Repair brings the others.
+const UNREAD_MAX: usize = 65_536;
+
+pub struct AntiEntropy {
+    /// Whether repair has changed the state since it was last idle.
+    has_gained: bool,
+    /// Whether the replica has announced that it is complete. Until then peers ignore its digest.
+    has_told_complete: bool,
+    /// Packed counter deltas with unknown writers, kept until repair has fetched those writers.
+    unread: Vec<Tally>,
+}
+
+impl AntiEntropy {
+    pub fn new(is_complete: bool) -> Self {
+        Self { has_gained: false, has_told_complete: is_complete, unread: Vec::new() }
     }
 
-    fn ask(&mut self, turn: &mut Turn<'_>) {
-        self.recognise_past();
-        let peers = Peers {
-            members: &self.members,
-            own: &self.name,
-            root: self.store.root(),
-            of_all: !self.repair.is_complete(),
-            now: turn.now,
-            are_combining: self.way(turn.now) == Way::Combined,
-        };
-        for Question { route, ask, ttl_ms } in self.repair.tick(turn, &self.store, peers) {
-            let frame = self.send(route, Body::Ask(ask), Some(ttl_ms), turn);
-            self.repair.asked(frame, turn.now);
-        }
-        if self.repair.take_wants_telling() {
-            // The present combiner sends its root, and replicas that differ send requests again.
-            self.members.forget_roots();
-            self.announce(Body::Beat, turn);
-        }
+    /// Prepares for another bootstrap.
+    pub fn restart(&mut self) {
+        self.has_told_complete = false;
+        self.unread.clear();
     }
 
-    /// Once repair is idle, announces the new state.
-    pub(super) fn end_repair(&mut self, turn: &Turn<'_>) {
-        if self.has_gained && self.repair.is_idle() {
+    pub fn has_unread(&self) -> bool {
+        !self.unread.is_empty()
+    }
+
+    /// Once repair is idle, announces the new state. Returns whether bootstrap has just completed.
+    pub fn announce(&mut self, node: &mut Node, turn: &Turn<'_>) -> bool {
+        if self.has_gained && node.repair.is_idle() {
             self.has_gained = false;
-            self.read_again();
-            if let Some(overlay) = &mut self.overlay {
+            self.read_again(node);
+            if let Some(overlay) = &mut node.overlay {
                 overlay.skip(turn.now);
             }
-            if self.is_awake && self.overlay.is_none() {
+            if node.is_awake && node.overlay.is_none() {
                 // No other replica had the previous root, so each would start a repair to find the difference. With a
                 // combiner only that one receives roots.
-                self.beat_at = Some(turn.now.plus_ms(CLOSING_BEAT_MS));
+                node.broadcast.beat_at = Some(turn.now.plus_ms(CLOSING_BEAT_MS));
             }
         }
-        if self.is_awake && self.repair.is_complete() && !self.has_told_complete {
+        let has_completed = node.is_awake && node.repair.is_complete() && !self.has_told_complete;
+        if has_completed {
             self.has_told_complete = true;
-            self.beat_at = Some(turn.now);
-            if !self.watches.is_empty() {
-                // Each answer says that it is whole now.
-                self.store.note_all_changed();
-            }
+            node.broadcast.beat_at = Some(turn.now);
         }
+        has_completed
     }
 
-    pub(super) fn take_ask(&mut self, from: Sender<'_>, ask: &Ask, turn: &mut Turn<'_>) {
+    pub fn take_ask(&mut self, node: &mut Node, from: Sender<'_>, ask: &Ask, turn: &mut Turn<'_>) {
         let (_, formats) = Formats::of_host(&from.record.host);
         let ahead_ms = ask.clock_ahead_ms(turn.now, formats);
         // While the broker blocks publishers a request waits, and its sender's clock seems to be behind.
         let behind_ms = ahead_ms.map_or(0, |ahead_ms| ahead_ms.min(0).unsigned_abs());
-        let is_fresh = self.members.is_heard_steadily(from.name(), behind_ms, turn.now);
-        if !self.hear(from, Root::Passing, turn) {
+        let is_fresh = node.members.is_heard_steadily(from.name(), behind_ms, turn.now);
+        if !node.hear(from, Root::Passing, turn) {
             return;
         }
         if let Some(ahead_ms) = ahead_ms.filter(|_| is_fresh) {
-            self.note_clock(from.name(), ahead_ms, turn.now);
+            node.note_clock(from.name(), ahead_ms, turn.now);
         }
-        self.counts.asks_answered += 1;
-        self.offer_writer(from, turn);
+        node.counts.asks_answered += 1;
+        node.offer_writer(from, turn);
         // The answer may bring writes that replace entries of this replica which it has not told yet. A frame made
         // after that would tell that those are gone, and not what took their place.
-        self.flush(turn);
+        node.flush(turn);
         match ask.want {
-            Want::All { members: true, .. } => self.send_members(from.name(), &News::OfAll, turn),
-            Want::Missed(_) | Want::Near { .. } => return self.answer_near(from, ask, turn),
+            Want::All { members: true, .. } => node.send_members(from.name(), &News::OfAll, turn),
+            Want::Missed(_) | Want::Near { .. } => return self.answer_near(node, from, ask, turn),
             Want::All { members: false, .. } | Want::Sketched { .. } | Want::Described { .. } => {}
         }
-        let Served { answers, only, knows_more } = if from.root == self.store.root() {
+        let Served { answers, only, knows_more } = if from.root == node.store.root() {
             serve_equal(ask)
         } else {
-            serve(&self.store, ask, self.config.frame_bytes as usize)
+            serve(&node.store, ask, node.config.frame_bytes as usize)
         };
         for answer in answers {
             let covers = answer.covers;
-            let mut body = self.envelope(Body::Answer(answer), turn).begin(&self.config.cluster);
-            self.store.write_chunk(covers, only.as_ref(), &mut body);
-            self.send_encoded(Route::One(from.name().to_owned()), body.into_bytes(), Some(ANSWER_MS));
+            let mut body = node.envelope(Body::Answer(answer), turn).begin(&node.config.cluster);
+            node.store.write_chunk(covers, only.as_ref(), &mut body);
+            node.send_encoded(Route::One(from.name().to_owned()), body.into_bytes(), Some(ANSWER_MS));
         }
         if knows_more {
-            self.expect_news(from, turn);
+            compare::expect_news(node, from, turn);
         }
     }
 
     /// Joins a piece of a response.
-    pub(super) fn take_answer(
+    pub fn take_answer(
         &mut self,
+        node: &mut Node,
         from: Sender<'_>,
         answer: &Answer,
         mut writes: Writes<'_>,
@@ -131,25 +126,26 @@ impl Replica {
     ) {
         // Whoever answers is awake. If that seems to be over, its clock is behind this one, by so much at least.
         let over_ms = turn.now.since_ms(from.record.awake_until);
-        if over_ms > self.config.skew_ms && self.members.is_heard_steadily(from.name(), over_ms, turn.now) {
-            self.note_clock(from.name(), -i64::try_from(over_ms).unwrap_or(i64::MAX), turn.now);
+        if over_ms > node.config.skew_ms && node.members.is_heard_steadily(from.name(), over_ms, turn.now) {
+            node.note_clock(from.name(), -i64::try_from(over_ms).unwrap_or(i64::MAX), turn.now);
         }
-        if !self.hear(from, Root::Passing, turn) {
+        if !node.hear(from, Root::Passing, turn) {
             return;
         }
         let (mut changed, mut removals) = (false, Removals::default());
         while let Some(chunk) = writes.read_some() {
-            self.observe_clocks(chunk, turn);
+            node.observe_clocks(chunk, turn);
             let mut gone = DotSet::default();
-            changed |= self.store.join_piece(chunk, &mut gone).changed();
+            changed |= node.store.join_piece(chunk, &mut gone).changed();
             removals.add(&gone);
         }
-        self.end_piece(from, answer, changed, removals, turn);
+        self.end_piece(node, from, answer, changed, removals, turn);
     }
 
     /// Applies the removals in a piece of a response, after its entries were joined. `changed`: whether these changed the state.
-    pub(super) fn end_piece(
+    pub fn end_piece(
         &mut self,
+        node: &mut Node,
         sender: Sender<'_>,
         answer: &Answer,
         mut changed: bool,
@@ -157,26 +153,91 @@ impl Replica {
         turn: &mut Turn<'_>,
     ) {
         let (from, Sender { record, complete, root, bytes }) = (sender.name(), sender);
-        let released = self.repair.hold_back(answer, from, record.incarnation, root, removals);
-        changed |= self.store.remove(released.removals.into_dots()).changed();
-        changed |= self.store.see_gone(released.later.into_dots()).changed();
-        self.recent_roots.note(self.store.root());
+        let released = node.repair.hold_back(answer, from, record.incarnation, root, removals);
+        changed |= node.store.remove(released.removals.into_dots()).changed();
+        changed |= node.store.see_gone(released.later.into_dots()).changed();
+        node.recent_roots.note(node.store.root());
         self.has_gained |= changed;
-        let equal = self.store.root() == root;
+        let equal = node.store.root() == root;
         let reply = Reply { from, complete, root, changed, equal, bytes };
-        if let Some((peer, root)) = self.repair.answered(answer, reply, turn, &self.store) {
-            self.include(&peer, root);
+        if let Some((peer, root)) = node.repair.answered(answer, reply, turn, &node.store) {
+            node.include(&peer, root);
         }
-        self.follow_ledger();
+        node.follow_ledger();
         if answer.last {
-            self.request_member_list(from, turn);
+            request_member_list(node, from, turn);
         }
         // Only the last piece shows whether the states are equal.
-        if answer.last && self.repair.is_idle() {
-            self.compare(sender, turn);
-            self.look_further(turn);
+        if answer.last && node.repair.is_idle() {
+            compare::with_peer(node, sender, turn);
+            compare::look_further(node, turn);
         }
     }
+
+    /// Joins a tally of a combiner. If some writer is unknown here, the tally is kept until repair has brought that writer.
+    pub fn join_tally(&mut self, node: &mut Node, tally: Tally) {
+        if node.store.join_tally(&tally).is_some() {
+            return node.recent_roots.note(node.store.root());
+        }
+        // It may have the decrement of a lease that is gone.
+        node.inbox_check.doubt();
+        if tally.entry_count() + self.unread.iter().map(Tally::entry_count).sum::<usize>() <= UNREAD_MAX {
+            self.unread.push(tally);
+        }
+    }
+
+    /// After a repair, joins the tallies that were kept, if possible now.
+    fn read_again(&mut self, node: &mut Node) {
+        for tally in std::mem::take(&mut self.unread) {
+            node.store.join_tally(&tally);
+            node.recent_roots.note(node.store.root());
+        }
+    }
+}
+
+/// Sends the requests that are due.
+pub fn tick(node: &mut Node, turn: &mut Turn<'_>) {
+    if node.repair.due().is_some_and(|at| at <= turn.now) {
+        ask(node, turn);
+    }
+    for name in node.repair.take_silent() {
+        node.members.silence(&name);
+        compare::look_further(node, turn);
+    }
+}
+
+fn ask(node: &mut Node, turn: &mut Turn<'_>) {
+    compare::recognise_past(node);
+    let peers = Peers {
+        members: &node.members,
+        own: &node.name,
+        root: node.store.root(),
+        of_all: !node.repair.is_complete(),
+        now: turn.now,
+        are_combining: node.way(turn.now) == Way::Combined,
+    };
+    for Question { route, ask, ttl_ms } in node.repair.tick(turn, &node.store, peers) {
+        let frame = node.send(route, Body::Ask(ask), Some(ttl_ms), turn);
+        node.repair.asked(frame, turn.now);
+    }
+    if node.repair.take_wants_telling() {
+        // The present combiner sends its root, and replicas that differ send requests again.
+        node.members.forget_roots();
+        node.announce(Body::Beat, turn);
+    }
+}
+
+/// Asks a peer for its list of members if that is missing. The list precedes only the response
+/// to a full fetch, which a replica with stored state does not need, and it can be lost.
+fn request_member_list(node: &mut Node, peer: &str, turn: &Turn<'_>) {
+    if !node.lacks_member_list(turn.now) || node.members.list_requests >= MAX_LIST_REQUESTS {
+        return;
+    }
+    node.members.list_requests += 1;
+    let want = Want::All { ranges: Ranges::default(), members: true };
+    let until_ms = turn.now.plus_ms(ASK_AHEAD_MS).0;
+    let ask = Ask { session: 0, budget_bytes: node.config.repair_bytes, until_ms, want };
+    node.send(Route::One(peer.to_owned()), Body::Ask(ask), Some(ANSWER_MS), turn);
 }
 
 /// The response for an equal root: nothing is missing.

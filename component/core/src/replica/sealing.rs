@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use dayfly_crypto::{ClusterKeys, NONCE_BYTES, Opened, Place, Unopened};
 
-use super::Replica;
+use super::node::Node;
 use crate::effect::{Frame, Route};
 use crate::time::{Timestamp, Turn};
 use crate::wire::frame::Body;
@@ -30,7 +30,7 @@ pub enum KeyState {
 
 /// The keys of a replica, and what they did not open.
 #[derive(Default)]
-pub(super) struct Sealing {
+pub struct Sealing {
     keys: ClusterKeys,
     state: KeyState,
     log: LogCoverage,
@@ -49,18 +49,8 @@ enum LogCoverage {
     Covered,
 }
 
-impl Replica {
-    /// Has it seal and open with these keys. To be called right after its start.
-    pub fn set_cluster_keys(&mut self, keys: ClusterKeys) {
-        self.sealing.keys = keys;
-    }
-
-    /// How the keys fit what was loaded and replayed.
-    pub fn key_state(&self) -> &KeyState {
-        &self.sealing.state
-    }
-
-    pub(super) fn seal_frame(&self, frame: Frame, turn: &mut Turn<'_>) -> Frame {
+impl Sealing {
+    pub fn seal_frame(&self, node: &Node, frame: Frame, turn: &mut Turn<'_>) -> Frame {
         let (place, receiver) = match &frame.route {
             Route::Everyone => (Place::Everyone, ""),
             Route::One(name) => (Place::Inbox, &**name),
@@ -68,80 +58,75 @@ impl Replica {
             Route::Combiner => (Place::Combiner, ""),
             Route::Log => (Place::Log, ""),
         };
-        let body = self.sealing.keys.seal(frame.body, place, [&self.config.cluster, receiver], || nonce(turn));
+        let body = self.keys.seal(frame.body, place, [&node.config.cluster, receiver], || nonce(turn));
         Frame { body, ..frame }
     }
 
-    /// Seals a part of [`Self::save`].
-    pub fn seal_part(&self, chunk: Vec<u8>, turn: &mut Turn<'_>) -> Vec<u8> {
-        self.sealing.keys.seal(chunk, Place::Storage, ["", ""], || nonce(turn))
-    }
-
-    fn unseal<'b>(&mut self, bytes: &'b [u8], places: &[Place]) -> Result<Opened<'b>, Unopened> {
-        let opened = self.sealing.keys.open(bytes, places, [&self.config.cluster, &self.name]);
+    fn unseal<'b>(&mut self, node: &mut Node, bytes: &'b [u8], places: &[Place]) -> Result<Opened<'b>, Unopened> {
+        let opened = self.keys.open(bytes, places, [&node.config.cluster, &node.name]);
         opened.inspect_err(|unopened| match unopened {
-            Unopened::Unsealed | Unopened::OtherKey(_) => self.counts.dropped.other_key += 1,
-            Unopened::Forged => self.counts.dropped.forged += 1,
+            Unopened::Unsealed | Unopened::OtherKey(_) => node.counts.dropped.other_key += 1,
+            Unopened::Forged => node.counts.dropped.forged += 1,
         })
     }
 
     /// Opens a message of a queue.
-    pub(super) fn unseal_received<'b>(&mut self, body: &'b [u8], turn: &Turn<'_>) -> Option<Cow<'b, [u8]>> {
-        let unopened = match self.unseal(body, &[Place::Everyone, Place::Inbox, Place::Anyone, Place::Combiner]) {
+    pub fn unseal_received<'b>(&mut self, node: &mut Node, body: &'b [u8], turn: &Turn<'_>) -> Option<Cow<'b, [u8]>> {
+        let unopened = match self.unseal(node, body, &[Place::Everyone, Place::Inbox, Place::Anyone, Place::Combiner]) {
             Ok(opened) => return Some(opened.bytes),
             Err(unopened) => unopened,
         };
         // It may take room in the log all the same.
-        self.log.grow(body.len());
+        node.log.grow(body.len());
         let may_be_request = matches!(unopened, Unopened::Unsealed | Unopened::OtherKey(Place::Anyone));
-        if !self.repair.is_complete() && unopened != Unopened::Forged {
-            self.sealing.locked_out_until = turn.now.plus_ms(LOCKED_OUT_MS);
-            self.repair.hear_loading(UNKNOWN_SENDER, true, self.sealing.locked_out_until);
-        } else if may_be_request && self.sealing.reply_at <= turn.now {
+        if !node.repair.is_complete() && unopened != Unopened::Forged {
+            self.locked_out_until = turn.now.plus_ms(LOCKED_OUT_MS);
+            node.repair.hear_loading(UNKNOWN_SENDER, true, self.locked_out_until);
+        } else if may_be_request && self.reply_at <= turn.now {
             // The newcomer cannot open this either, and so learns that it is not alone.
-            self.sealing.reply_at = turn.now.plus_ms(REPLY_EVERY_MS);
-            self.send(Route::Everyone, Body::Beat, None, turn);
+            self.reply_at = turn.now.plus_ms(REPLY_EVERY_MS);
+            node.send(Route::Everyone, Body::Beat, None, turn);
         }
         None
     }
 
     /// Whether this is a newcomer that understands none of the others. They would never get its writes.
-    pub(super) fn is_locked_out(&self, now: Timestamp) -> bool {
-        now < self.sealing.locked_out_until && !self.repair.is_complete() && self.repair.received_bytes == 0
+    pub fn is_locked_out(&self, node: &Node, now: Timestamp) -> bool {
+        now < self.locked_out_until && !node.repair.is_complete() && node.repair.received_bytes == 0
     }
 
     /// Opens what the host has stored: a part, or a frame of writes.
-    pub(super) fn unseal_stored<'b>(&mut self, bytes: &'b [u8], places: &[Place]) -> Option<Cow<'b, [u8]>> {
-        let opened = self.unseal(bytes, places);
+    pub fn unseal_stored<'b>(&mut self, node: &mut Node, bytes: &'b [u8], places: &[Place]) -> Option<Cow<'b, [u8]>> {
+        let opened = self.unseal(node, bytes, places);
         match &opened {
-            Ok(opened) if opened.is_outdated && self.sealing.state == KeyState::Current => {
-                self.sealing.state = KeyState::Outdated;
+            Ok(opened) if opened.is_outdated && self.state == KeyState::Current => {
+                self.state = KeyState::Outdated;
             }
             Ok(_) | Err(Unopened::Forged) => {}
-            Err(unopened) => self.sealing.state = missing("the stored state", *unopened),
+            Err(unopened) => self.state = missing("the stored state", *unopened),
         }
         opened.ok().map(|opened| opened.bytes)
     }
 
     /// Opens a message of the log, or a frame that the host has stored.
-    pub(super) fn unseal_replayed<'b>(&mut self, body: &'b [u8]) -> Option<Cow<'b, [u8]>> {
+    pub fn unseal_replayed<'b>(&mut self, node: &mut Node, body: &'b [u8]) -> Option<Cow<'b, [u8]>> {
         let places = [Place::Everyone, Place::Combiner, Place::Log];
-        if !self.is_awake {
-            return self.unseal_stored(body, &places);
+        if !node.is_awake {
+            return self.unseal_stored(node, body, &places);
         }
-        let opened = self.unseal(body, &places);
-        match (&opened, self.sealing.log) {
+        let opened = self.unseal(node, body, &places);
+        match (&opened, self.log) {
             (Ok(_) | Err(Unopened::Forged), _) | (_, LogCoverage::Covered) => {}
-            (Err(unopened), _) => self.sealing.log = LogCoverage::Lacking(*unopened, None),
+            (Err(unopened), _) => self.log = LogCoverage::Lacking(*unopened, None),
         }
         opened.ok().map(|opened| opened.bytes)
     }
 
     /// Notes the latest snapshot that the sender of a replayed frame knew of.
-    pub(super) fn note_replayed(&mut self, snapshot: u64, is_sender_complete: bool) {
-        self.sealing.log = match self.sealing.log {
+    pub fn note_replayed(&mut self, node: &Node, snapshot: u64, is_sender_complete: bool) {
+        self.log = match self.log {
             // A newcomer knows of no snapshot yet, and what the host has stored is not the log.
-            unchanged if !is_sender_complete || !self.is_awake => unchanged,
+            unchanged if !is_sender_complete || !node.is_awake => unchanged,
             LogCoverage::Lacking(why, None) => LogCoverage::Lacking(why, Some(snapshot)),
             lacking @ LogCoverage::Lacking(_, Some(first)) if snapshot <= first => lacking,
             LogCoverage::Unread | LogCoverage::Lacking(..) | LogCoverage::Covered => LogCoverage::Covered,
@@ -149,14 +134,26 @@ impl Replica {
     }
 
     /// At the end of the log: whether this replica has the database, from there or from before.
-    pub(super) fn has_opened_log(&mut self) -> bool {
-        match std::mem::take(&mut self.sealing.log) {
-            LogCoverage::Lacking(why, _) if !self.repair.is_complete() => {
-                self.sealing.state = missing("the broker's log", why);
+    pub fn has_opened_log(&mut self, node: &Node) -> bool {
+        match std::mem::take(&mut self.log) {
+            LogCoverage::Lacking(why, _) if !node.repair.is_complete() => {
+                self.state = missing("the broker's log", why);
                 false
             }
             LogCoverage::Unread | LogCoverage::Lacking(..) | LogCoverage::Covered => true,
         }
+    }
+
+    pub fn set_keys(&mut self, keys: ClusterKeys) {
+        self.keys = keys;
+    }
+
+    pub fn state(&self) -> &KeyState {
+        &self.state
+    }
+
+    pub fn seal_part(&self, chunk: Vec<u8>, turn: &mut Turn<'_>) -> Vec<u8> {
+        self.keys.seal(chunk, Place::Storage, ["", ""], || nonce(turn))
     }
 }
 

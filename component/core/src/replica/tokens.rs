@@ -4,9 +4,9 @@
 //! marks the token. Whoever has that write has the dependencies too, and waits for them before it answers a marked token. There is one
 //! for each writer, whatever the number of clients.
 
-use super::Replica;
+use super::node::Node;
 use crate::api::{TOKEN_MAX_WRITERS, Token};
-use crate::fold::{Pace, WRITER_MAX_MS};
+use crate::config::{Pace, WRITER_MAX_MS};
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::store::Write;
@@ -21,62 +21,59 @@ const ABRIDGED: WriterId = WriterId(0);
 /// The other half is room for writes at newcomers, which have seen nothing yet.
 const ABRIDGE_ABOVE: usize = TOKEN_MAX_WRITERS / 2;
 
-impl Replica {
-    /// Whether the writes in a token were received, with all earlier ones of the same writers.
-    pub(super) fn has_all_of(&mut self, mut token: impl Iterator<Item = (WriterId, Seq)>, now: Timestamp) -> bool {
-        // During a repair a write may be here before its removals.
-        if self.repair.is_partial() {
-            return false;
-        }
-        token.all(|(writer, seq)| match writer {
-            ABRIDGED => self.store.meets_dependencies(),
-            _ => self.store.has_seen_up_to(writer, seq) || self.is_past(writer, now),
-        })
+/// Whether the writes in a token were received, with all earlier ones of the same writers.
+pub fn has_all_of(node: &mut Node, mut token: impl Iterator<Item = (WriterId, Seq)>, now: Timestamp) -> bool {
+    // During a repair a write may be here before its removals.
+    if node.repair.is_partial() {
+        return false;
     }
+    token.all(|(writer, seq)| match writer {
+        ABRIDGED => node.store.meets_dependencies(),
+        _ => node.store.has_seen_up_to(writer, seq) || is_past(node, writer, now),
+    })
+}
 
-    /// Whether nothing more of a writer will come: it is retired, or its last frames have expired with the retention.
-    fn is_past(&self, writer: WriterId, now: Timestamp) -> bool {
-        let span_ms = WRITER_MAX_MS + self.config.retention_ms + self.config.skew_ms;
-        self.store.is_retired(writer) || writer.era().end().plus_ms(span_ms) < now
-    }
+/// Whether nothing more of a writer will come: it is retired, or its last frames have expired with the retention.
+fn is_past(node: &Node, writer: WriterId, now: Timestamp) -> bool {
+    let span_ms = WRITER_MAX_MS + node.config.retention_ms + node.config.skew_ms;
+    node.store.is_retired(writer) || writer.era().end().plus_ms(span_ms) < now
+}
 
-    /// Shortens a long token. Gives the dots for [`Self::add_dependencies`], after which the token needs the last own dot.
-    pub(super) fn abridge(&self, token: &mut Token, now: Timestamp) -> Vec<Dot> {
-        let mut moved = Vec::new();
-        if token.iter().count() <= ABRIDGE_ABOVE || !self.is_folding_understood(now) {
-            return moved;
-        }
-        for (writer, seq) in std::mem::take(token).iter() {
-            if writer != ABRIDGED && self.is_past(writer, now) {
-                continue;
-            }
-            if self.store.has_seen_up_to(writer, seq) {
-                moved.push(Dot { writer, seq });
-                token.insert(ABRIDGED, Seq(1));
-            } else {
-                token.insert(writer, seq);
-            }
-        }
-        moved
+/// Shortens a long token. Gives the dots for [`Self::add_dependencies`], after which the token needs the last own dot.
+pub fn abridge(node: &Node, token: &mut Token, now: Timestamp) -> Vec<Dot> {
+    let mut moved = Vec::new();
+    if token.iter().count() <= ABRIDGE_ABOVE || !node.is_folding_understood(now) {
+        return moved;
     }
+    for (writer, seq) in std::mem::take(token).iter() {
+        if writer != ABRIDGED && is_past(node, writer, now) {
+            continue;
+        }
+        if node.store.has_seen_up_to(writer, seq) {
+            moved.push(Dot { writer, seq });
+            token.insert(ABRIDGED, Seq(1));
+        } else {
+            token.insert(writer, seq);
+        }
+    }
+    moved
+}
 
-    pub(super) fn add_dependencies(&mut self, writer: WriterId, dots: &[Dot], turn: &mut Turn<'_>) {
-        // Many end at the same time, so that roots do not keep changing while nobody writes.
-        let Pace { wait_ms, age_ms, .. } = self.pace();
-        let (cell, at) = (dependency::cell(), Timestamp(turn.now.plus_ms(wait_ms).0.next_multiple_of(age_ms)));
-        let ends = Expiry { stamp: Stamp::at(turn.now), at, is_lifted: false };
-        let add = |write: &mut Write<'_>| {
-            for dot in dots {
-                let (store, prefix) = (write.store(), dependency::prefix(dot.writer));
-                let earlier: Vec<_> =
-                    store.find(&cell).into_iter().flat_map(|it| store.entries_with(it, &prefix)).collect();
-                let last =
-                    earlier.iter().filter_map(|entry| dependency::parse(store.payload(*entry))).fold(*dot, Dot::max);
-                earlier.into_iter().for_each(|entry| write.drop_entry(entry));
-                write.put(&cell, &ends.payload(DataType::GSet, dependency::element(last).as_bytes()))?;
-            }
-            Ok(())
-        };
-        self.write_as(writer, add, turn);
-    }
+pub fn add_dependencies(node: &mut Node, writer: WriterId, dots: &[Dot], turn: &mut Turn<'_>) {
+    // Many end at the same time, so that roots do not keep changing while nobody writes.
+    let Pace { wait_ms, age_ms, .. } = node.pace();
+    let (cell, at) = (dependency::cell(), Timestamp(turn.now.plus_ms(wait_ms).0.next_multiple_of(age_ms)));
+    let ends = Expiry { stamp: Stamp::at(turn.now), at, is_lifted: false };
+    let add = |write: &mut Write<'_>| {
+        for dot in dots {
+            let (store, prefix) = (write.store(), dependency::prefix(dot.writer));
+            let earlier: Vec<_> =
+                store.find(&cell).into_iter().flat_map(|it| store.entries_with(it, &prefix)).collect();
+            let last = earlier.iter().filter_map(|entry| dependency::parse(store.payload(*entry))).fold(*dot, Dot::max);
+            earlier.into_iter().for_each(|entry| write.drop_entry(entry));
+            write.put(&cell, &ends.payload(DataType::GSet, dependency::element(last).as_bytes()))?;
+        }
+        Ok(())
+    };
+    node.write_as(writer, add, turn);
 }

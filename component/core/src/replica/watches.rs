@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::rc::Rc;
 
-use super::Replica;
-use crate::api::{self, Call, Kind};
+use super::node::Node;
+use super::tokens;
+use crate::api;
+use crate::api::{Call, Kind};
 use crate::http::Request;
 use crate::ids::digest::Digest;
 use crate::ids::dot::{Seq, WriterId};
-use crate::store::Names;
+use crate::store::{Names, Store};
 use crate::time::{Timestamp, Turn};
 
 /// How often the list of members is looked at: it changes as time passes, too.
@@ -92,7 +94,7 @@ impl WatchIndex<String> {
 
 /// The reads that are watched, by what they depend on.
 #[derive(Debug, Default)]
-pub(super) struct Watches {
+pub struct Watches {
     next: u64,
     scopes: BTreeMap<u64, Scope>,
     by_name: WatchIndex<String>,
@@ -113,7 +115,7 @@ pub(super) struct Watches {
 }
 
 impl Watches {
-    pub fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.scopes.is_empty()
     }
 
@@ -177,53 +179,55 @@ impl Watches {
         }
         found
     }
-}
 
-impl Replica {
-    /// Has [`Replica::changed`] tell when the answer to this read may be another. Gives the number by which it does.
-    pub fn watch(&mut self, request: &Request) -> u64 {
-        if self.watches.is_empty() {
-            self.store.note_changes(true);
+    /// Makes every watch report a change.
+    pub fn invalidate(&self, store: &mut Store) {
+        if !self.is_empty() {
+            store.note_all_changed();
         }
-        let Ok(call) = api::parse(request) else { return self.watches.add(Scope::Nothing, None) };
+    }
+
+    pub fn watch(&mut self, node: &mut Node, request: &Request, now: Timestamp) -> u64 {
+        if self.is_empty() {
+            node.store.note_changes(true);
+        }
+        let Ok(call) = api::parse(request) else { return self.add(Scope::Nothing, None) };
         let token: Option<Awaited> = call.has_token().then(|| call.awaited().collect());
         if let Some(token) = &token
-            && !self.has_all_of(token.iter().copied(), self.last_call)
+            && !tokens::has_all_of(node, token.iter().copied(), now)
         {
-            self.watches.unmet.insert(token.clone());
+            self.unmet.insert(token.clone());
         }
-        self.watches.add(Scope::of(call.kind), token)
+        self.add(Scope::of(call.kind), token)
     }
 
-    /// Ends a watch.
-    pub fn unwatch(&mut self, watch: u64) {
-        self.watches.remove(watch);
-        if self.watches.is_empty() {
-            self.store.note_changes(false);
+    pub fn unwatch(&mut self, node: &mut Node, watch: u64) {
+        self.remove(watch);
+        if self.is_empty() {
+            node.store.note_changes(false);
         }
     }
 
-    /// The watches whose reads may have another answer than when this was last called, or than when they began.
-    pub fn changed(&mut self, turn: &Turn<'_>) -> Vec<u64> {
-        let mut found = self.watches.of_names(&self.store.take_changed());
-        for token in std::mem::take(&mut self.watches.unmet) {
-            if self.has_all_of(token.iter().copied(), turn.now) {
-                found.extend(self.watches.by_token.get(&token));
+    pub fn changed(&mut self, node: &mut Node, turn: &Turn<'_>) -> Vec<u64> {
+        let mut found = self.of_names(&node.store.take_changed());
+        for token in std::mem::take(&mut self.unmet) {
+            if tokens::has_all_of(node, token.iter().copied(), turn.now) {
+                found.extend(self.by_token.get(&token));
             } else {
-                self.watches.unmet.insert(token);
+                self.unmet.insert(token);
             }
         }
-        let state = (self.store.root(), self.repair.is_partial());
-        let is_another = self.watches.seen.replace(state) != Some(state);
-        if turn.now.since_ms(self.watches.members_at) >= MEMBERS_EVERY_MS {
-            self.watches.members_at = turn.now;
-            found.extend(&self.watches.of_members);
+        let state = (node.store.root(), node.repair.is_partial());
+        let is_another = self.seen.replace(state) != Some(state);
+        if turn.now.since_ms(self.members_at) >= MEMBERS_EVERY_MS {
+            self.members_at = turn.now;
+            found.extend(&self.of_members);
         }
-        let views = std::mem::take(&mut self.watches.views);
-        found.extend(views.iter().flat_map(|name| self.watches.by_view.get(&**name)));
+        let views = std::mem::take(&mut self.views);
+        found.extend(views.iter().flat_map(|name| self.by_view.get(&**name)));
         // The state of a trigger can depend on a view.
         if is_another || !views.is_empty() {
-            found.extend(&self.watches.of_all);
+            found.extend(&self.of_all);
         }
         found.into_iter().collect()
     }

@@ -4,16 +4,13 @@
 //! of them withdraws the proposal. One that has stood for a retention, in which every member has been awake, is carried out: totals are
 //! replaced by sums, and writers without live entries are retired.
 
-use crate::config::Config;
+use crate::config::Pace;
 use crate::ids::digest::Digest;
 use crate::ids::dot::{Dot, Rank, WriterId, first_rank, time_of_rank};
 use crate::ids::intervals::Intervals;
 use crate::store::Store;
 use crate::time::Timestamp;
 use crate::values::payload::fold::{Fold, Progress, Proposal, Tails};
-
-/// How long a writer id is used at most.
-pub const WRITER_MAX_MS: u64 = 3_600_000;
 
 /// After a time in which the cluster may have been down, stored state has so many retentions to come back.
 const RETURN_RETENTIONS: u64 = 12;
@@ -23,28 +20,6 @@ const INTERVALS_MAX: usize = 200;
 
 /// Of so many folded writers the last dots are kept, at some 7 bytes each.
 const TAILS_MAX: usize = 256;
-
-/// The spans of time of folding, in milliseconds.
-#[derive(Clone, Copy, Debug)]
-pub struct Pace {
-    /// How long a proposal stands before it is carried out.
-    pub wait_ms: u64,
-    /// Between two proposals.
-    pub round_ms: u64,
-    /// How long a writer id is used.
-    pub writer_ms: u64,
-    /// The age at which a writer is proposed: its last writes have spread by then.
-    pub age_ms: u64,
-}
-
-impl Pace {
-    pub fn of(config: &Config) -> Self {
-        // Ids tell their age only to the second.
-        let wait_ms = config.retention_ms.max(4_000) + config.skew_ms;
-        let writer_ms = WRITER_MAX_MS.min(wait_ms / 4);
-        Self { wait_ms, round_ms: wait_ms.div_ceil(4), writer_ms, age_ms: writer_ms + wait_ms / 8 + config.skew_ms }
-    }
-}
 
 /// A replica's view of folding at one moment.
 #[derive(Clone, Copy)]

@@ -1,21 +1,17 @@
 //! Reading the inbox to its end: once a probe through the own inbox is back, all that the broker had confirmed before it has been received.
 
-use super::Replica;
-use super::incoming::Sender;
-use crate::effect::Route;
-use crate::time::{Timestamp, Turn};
-use crate::wire::frame::Body;
+use crate::time::Timestamp;
 
 /// A probe that takes longer does not show that this replica is up to date.
-pub(super) const PROBE_MS: u32 = 2_000;
+pub const PROBE_MS: u32 = 2_000;
 
 /// Stands for the next probe, as of some moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Mark(u64);
+pub struct Mark(u64);
 
 /// One probe is under way at a time, and serves all who asked before it was sent.
 #[derive(Debug, Default)]
-pub(super) struct Barrier {
+pub struct Barrier {
     wanted: Mark,
     sent: Mark,
     passed: Mark,
@@ -37,38 +33,28 @@ impl Barrier {
     pub fn due(&self) -> Option<Timestamp> {
         (self.passed < self.wanted).then(|| self.probe.map_or(Timestamp(0), |(_, at)| at.plus_ms(PROBE_MS.into())))
     }
-}
 
-impl Replica {
-    /// Sends a probe if one is due.
-    pub(super) fn tend_barrier(&mut self, turn: &mut Turn<'_>) {
-        // A clock that jumps back must not put it off.
-        let is_due = |at: Timestamp| at <= turn.now || at.since_ms(turn.now) > PROBE_MS.into();
-        if self.barrier.due().is_some_and(is_due) {
-            self.barrier.sent.0 += 1;
-            self.barrier.probe = Some((self.send_probe(Route::One(self.name.clone()), turn), turn.now));
-        }
+    pub fn is_due(&self, now: Timestamp) -> bool {
+        // A clock that jumps back must not postpone the probe.
+        self.due().is_some_and(|at| at <= now || at.since_ms(now) > PROBE_MS.into())
     }
 
-    /// Gives its number.
-    pub(super) fn send_probe(&mut self, route: Route, turn: &mut Turn<'_>) -> u64 {
-        let number = (turn.chance)();
-        self.send(route, Body::Probe(number), Some(PROBE_MS), turn);
-        number
+    pub fn note_sent(&mut self, number: u64, now: Timestamp) {
+        self.sent.0 += 1;
+        self.probe = Some((number, now));
     }
 
-    pub(super) fn take_probe(&mut self, from: Sender<'_>, number: u64, turn: &mut Turn<'_>) {
-        if !self.is_own(from) {
-            self.take_peers_probe(from, number, turn);
-        } else if take_if_awaited(&mut self.barrier.probe, number, turn.now) {
-            self.barrier.passed = self.barrier.sent;
-            self.inbox_check.reset_count();
-        } else if take_if_awaited(&mut self.folding.probe, number, turn.now) {
-            self.fold_after_probe(turn);
+    /// Handles a probe that has come back. Returns whether it was the awaited one.
+    pub fn receive(&mut self, number: u64, now: Timestamp) -> bool {
+        let is_awaited = take_if_awaited(&mut self.probe, number, now);
+        if is_awaited {
+            self.passed = self.sent;
         }
+        is_awaited
     }
 }
 
-fn take_if_awaited(probe: &mut Option<(u64, Timestamp)>, number: u64, now: Timestamp) -> bool {
+/// Clears `probe` if it has this number and has come back in time.
+pub fn take_if_awaited(probe: &mut Option<(u64, Timestamp)>, number: u64, now: Timestamp) -> bool {
     probe.take_if(|(awaited, at)| *awaited == number && now.since_ms(*at) < PROBE_MS.into()).is_some()
 }

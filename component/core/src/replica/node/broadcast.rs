@@ -1,20 +1,22 @@
-//! The way of writes to all replicas: directly, through the combiner, or along an overlay.
+//! Sending frames. Writes reach all replicas directly, through the combiner, or along an overlay.
 
-#[path = "../combiner.rs"]
-mod combined;
-#[path = "overlay.rs"]
-mod overlaid;
-
-use super::Replica;
-use super::deadlines::CLOSING_BEAT_MS;
-use crate::effect::Route;
+use super::Node;
+use super::barrier::PROBE_MS;
+use super::inbox_check::CheckStep;
+use crate::effect::{Frame as Outgoing, FrameId, Route};
+use crate::ids::digest::Digest;
+use crate::ids::dot::Era;
 use crate::ids::intervals::DotSet;
+use crate::spread::share_watch::ShareWatch;
 use crate::time::{Timestamp, Turn};
 use crate::wire::chunk::Chunk;
-use crate::wire::frame::Body;
+use crate::wire::frame::{Body, Frame};
+
+/// How long after its last frame of writes a replica sends its root once more, so that a peer that missed the frame notices.
+pub const CLOSING_BEAT_MS: u64 = 500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub enum Way {
     /// To the inboxes of all replicas.
     Direct,
     /// To the combiner, which joins the writes of many and publishes the result.
@@ -23,29 +25,41 @@ pub(super) enum Way {
     Overlaid,
 }
 
-impl Replica {
+/// Outgoing frames, and the timers that follow from them.
+#[derive(Default)]
+pub struct Broadcast {
+    /// The frames of the present call.
+    pub frames: Vec<Outgoing>,
+    /// When to send the next heartbeat.
+    pub beat_at: Option<Timestamp>,
+    pub share_watch: ShareWatch,
+    /// The greatest frame number in an earlier overlay.
+    pub link_numbers: u64,
+}
+
+impl Node {
     /// The present way.
-    pub(super) fn way(&self, now: Timestamp) -> Way {
+    pub fn way(&self, now: Timestamp) -> Way {
         if self.overlay.is_some() {
             return Way::Overlaid;
         }
         let above = self.config.combine_above as usize;
         let are_many = || self.members.awake_peers(&self.name, now).take(above).count() >= above;
-        if !self.share_watch.is_direct(now) && are_many() { Way::Combined } else { Way::Direct }
+        if !self.broadcast.share_watch.is_direct(now) && are_many() { Way::Combined } else { Way::Direct }
     }
 
-    pub(super) fn is_direct(&self, now: Timestamp) -> bool {
+    pub fn is_direct(&self, now: Timestamp) -> bool {
         self.way(now) == Way::Direct
     }
 
     /// Announces the lease and the root of this replica.
-    pub(super) fn announce(&mut self, body: Body, turn: &Turn<'_>) {
+    pub fn announce(&mut self, body: Body, turn: &Turn<'_>) {
         match self.way(turn.now) {
             Way::Direct => {
                 self.send(Route::Everyone, body, None, turn);
             }
             Way::Combined => {
-                self.share_watch.shared(DotSet::default(), DotSet::default(), 0, turn.now);
+                self.broadcast.share_watch.shared(DotSet::default(), DotSet::default(), 0, turn.now);
                 self.send(Route::Combiner, Body::Share(Chunk::default()), None, turn);
             }
             Way::Overlaid => self.greet_all(turn),
@@ -53,16 +67,16 @@ impl Replica {
     }
 
     /// Sends the burst of own writes, if there is one.
-    pub(super) fn flush(&mut self, turn: &Turn<'_>) {
+    pub fn flush(&mut self, turn: &Turn<'_>) {
         let Some(dots) = self.outbox.burst_dots() else { return };
         let (route, body) = match self.way(turn.now) {
             Way::Direct => {
-                self.beat_at = Some(turn.now.plus_ms(CLOSING_BEAT_MS));
+                self.broadcast.beat_at = Some(turn.now.plus_ms(CLOSING_BEAT_MS));
                 (Route::Everyone, Body::Delta(self.store.extract(&dots)))
             }
             Way::Combined => {
                 let chunk = self.store.extract(&dots);
-                self.share_watch.shared(dots, chunk.live().collect(), self.outbox.burst_bytes(), turn.now);
+                self.broadcast.share_watch.shared(dots, chunk.live().collect(), self.outbox.burst_bytes(), turn.now);
                 (Route::Combiner, Body::Share(chunk))
             }
             Way::Overlaid => return self.send_along(turn),
@@ -73,7 +87,101 @@ impl Replica {
     }
 
     /// The same, and in an overlay also the writes to be forwarded.
-    pub(super) fn flush_all(&mut self, turn: &Turn<'_>) {
+    pub fn flush_all(&mut self, turn: &Turn<'_>) {
         if self.overlay.is_some() { self.send_along(turn) } else { self.flush(turn) }
+    }
+
+    /// The combiner hangs: publishes the latest shares, and the lease of this replica.
+    pub fn go_around_combiner(&mut self, turn: &Turn<'_>) {
+        let is_live = |dot| self.store.is_live(dot);
+        for dots in self.broadcast.share_watch.go_around(self.config.frame_bytes as usize, is_live, turn.now) {
+            let chunk = self.store.extract(&dots);
+            self.send(Route::Everyone, Body::Delta(chunk), None, turn);
+        }
+        self.announce(Body::Beat, turn);
+    }
+
+    pub fn encode(&self, body: Body, turn: &Turn<'_>) -> Vec<u8> {
+        self.envelope(body, turn).encode(&self.config.cluster)
+    }
+
+    pub fn envelope(&self, body: Body, turn: &Turn<'_>) -> Frame {
+        Frame {
+            era: Era::at(turn.now),
+            sender: self.record(),
+            complete: self.repair.is_complete(),
+            root: if self.is_loading() { Digest::STILL_LOADING } else { self.store.root() },
+            log: self.log.mark(),
+            body,
+        }
+    }
+
+    /// Sends a frame that may get lost. Gives its id.
+    pub fn send(&mut self, route: Route, body: Body, ttl_ms: Option<u32>, turn: &Turn<'_>) -> FrameId {
+        let body = self.encode(body, turn);
+        self.send_encoded(route, body, ttl_ms)
+    }
+
+    /// The same for an encoded frame.
+    pub fn send_encoded(&mut self, route: Route, body: Vec<u8>, ttl_ms: Option<u32>) -> FrameId {
+        let frame = self.outbox.frame(route, body, ttl_ms);
+        self.publish(frame)
+    }
+
+    /// Has the host publish a frame of the outbox.
+    pub fn publish(&mut self, frame: Outgoing) -> FrameId {
+        self.counts.sent.frames += 1;
+        self.counts.sent.bytes += frame.body.len() as u64;
+        let id = frame.id;
+        self.broadcast.frames.push(frame);
+        id
+    }
+
+    /// Sends failed frames again that are due by this time.
+    pub fn send_again(&mut self, by: Timestamp, turn: &Turn<'_>) {
+        let again = self.outbox.resend(by);
+        if !again.is_empty() && self.overlay.is_none() {
+            // Their root is outdated.
+            self.broadcast.beat_at = Some(turn.now.plus_ms(CLOSING_BEAT_MS));
+        }
+        for frame in again {
+            self.publish(frame);
+        }
+    }
+
+    /// Gives its number.
+    pub fn send_probe(&mut self, route: Route, turn: &mut Turn<'_>) -> u64 {
+        let number = (turn.chance)();
+        self.send(route, Body::Probe(number), Some(PROBE_MS), turn);
+        number
+    }
+
+    /// Sends a probe if one is due.
+    pub fn tend_barrier(&mut self, turn: &mut Turn<'_>) {
+        if self.barrier.is_due(turn.now) {
+            let number = self.send_probe(Route::One(self.name.clone()), turn);
+            self.barrier.note_sent(number, turn.now);
+        }
+    }
+
+    /// Takes the next step of the inbox check.
+    pub fn check_inbox(&mut self, turn: &mut Turn<'_>) {
+        match self.inbox_check.advance(&mut self.barrier, &self.members, &self.name, turn) {
+            CheckStep::Wait => {}
+            CheckStep::HurryRepair => self.repair.hurry(turn.now),
+            CheckStep::Probe(number, routes) => {
+                for route in routes {
+                    self.send(route, Body::Probe(number), Some(PROBE_MS), turn);
+                }
+            }
+        }
+    }
+
+    /// When to send the pending batch of local writes.
+    pub fn burst_due(&self, now: Timestamp) -> Option<Timestamp> {
+        match &self.overlay {
+            Some(overlay) => self.outbox.burst_dots().and(overlay.turn_at()),
+            None => self.outbox.burst_due(self.config.burst_ms, now),
+        }
     }
 }

@@ -5,17 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Replica;
-use crate::ids::dot::{Dot, Seq, WriterId};
+use crate::ids::dot::WriterId;
 use crate::ids::intervals::Intervals;
 use crate::store::{Count, Store};
 use crate::structures::recent::Recent;
-use crate::time::Turn;
-use crate::types::counter;
 use crate::values::cell::Cell;
-use crate::values::payload::baseline::Baseline;
 use crate::wire::chunk::Chunk;
-use crate::wire::formats::Formats;
 
 /// For so many bytes of the store's bound a counter is remembered, and a former total: 4,096 and 65,536 with the usual one.
 const BYTES_A_COUNTER: u64 = 16_384;
@@ -23,7 +18,7 @@ const BYTES_A_TOTAL: u64 = 1_024;
 
 /// The former totals of the present writer that others may have seen.
 #[derive(Debug)]
-pub(super) struct FormerTotals {
+pub struct FormerTotals {
     writer: Option<WriterId>,
     /// Nobody else has seen its dots from here on.
     unsent: u64,
@@ -43,6 +38,15 @@ impl FormerTotals {
     pub fn new(store_bytes: u64) -> Self {
         let (totals, count_max) = (Recent::keeping(store_bytes / BYTES_A_COUNTER), store_bytes / BYTES_A_TOTAL);
         Self { writer: None, unsent: 0, totals, seqs: BTreeSet::new(), count: 0, count_max, deleted: BTreeMap::new() }
+    }
+
+    pub fn writer(&self) -> Option<WriterId> {
+        self.writer
+    }
+
+    /// Returns the sequence number and amount of each total that a peer has deleted.
+    pub fn take_deleted(&mut self) -> BTreeMap<Cell, (u64, i128)> {
+        std::mem::take(&mut self.deleted)
     }
 
     /// Notes that others may have seen all dots before this one.
@@ -79,7 +83,7 @@ impl FormerTotals {
     }
 
     /// Notes that the writer's total starts again without this amount.
-    fn subtract(&mut self, counter: &Cell, amount: i128) {
+    pub fn subtract(&mut self, counter: &Cell, amount: i128) {
         let totals = self.totals.iter_mut().filter(|((_, cell), _)| cell == counter).flat_map(|(_, totals)| totals);
         totals.for_each(|(_, total)| *total -= amount);
     }
@@ -121,23 +125,6 @@ impl FormerTotals {
             if !live.contains(seq) && !context.contains(own) {
                 totals.drain(..=last);
                 self.deleted.insert(cell.clone(), (seq, total));
-            }
-        }
-    }
-}
-
-impl Replica {
-    /// Subtracts from own totals what others have deleted.
-    pub(super) fn subtract_deleted(&mut self, turn: &mut Turn<'_>) {
-        for (cell, (seq, total)) in std::mem::take(&mut self.former_totals.deleted) {
-            let Some(writer) = self.former_totals.writer else { return };
-            let baseline = Baseline { leaf: cell.leaf, up_to: Dot { writer, seq: Seq(seq) }, total };
-            if self.members.without(Formats::WITH_OBSERVED, turn.now).is_some() {
-                self.former_totals.subtract(&cell, total);
-                self.correct(|write| counter::subtract_deleted(write, &cell, (seq, total)), turn);
-            } else if self.store.lacks_baseline(&cell, baseline) {
-                // The same baseline as the deleting replica would write, so that it counts once.
-                self.correct(|write| Ok(write.put(&cell.baselines(), &baseline.payload())?), turn);
             }
         }
     }

@@ -6,13 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use super::Replica;
-use super::barrier::{Mark, PROBE_MS};
-use super::incoming::{Root, Sender};
+use super::barrier::{Barrier, Mark};
 use crate::effect::Route;
-use crate::ids::digest::Digest;
+use crate::member::Members;
 use crate::time::{Timestamp, Turn};
-use crate::wire::frame::Body;
 
 /// An inbox drops frames only when it is full, and holds at least 1 MiB. So one that has brought less than half of that has dropped none.
 const SAFE_BYTES: usize = 512 << 10;
@@ -28,7 +25,7 @@ const IS_ANSWER: u64 = 1;
 const IS_WHOLE: u64 = 2;
 
 #[derive(Debug)]
-pub(super) struct InboxCheck {
+pub struct InboxCheck {
     state: State,
     /// The bytes of others that have come since the inbox was last known to have no backlog.
     received: usize,
@@ -60,6 +57,14 @@ struct Peer {
     heard_at: Timestamp,
     /// `None`: it has not answered, so its roots may be older than the frames in its inbox.
     is_whole: Option<bool>,
+}
+
+/// What the check needs the replica to do.
+pub enum CheckStep {
+    Wait,
+    HurryRepair,
+    /// Send a probe with this number on each route.
+    Probe(u64, Vec<Route>),
 }
 
 impl InboxCheck {
@@ -109,20 +114,12 @@ impl InboxCheck {
             State::Whole | State::Doubted | State::Draining(_) => None,
         }
     }
-}
 
-impl Replica {
-    /// The connection to the broker was lost, and there is a new one.
-    pub fn reconnected(&mut self) {
-        self.inbox_check.doubt();
-    }
-
-    /// Notes that this replica includes the state that a peer had at this root.
-    pub(super) fn include(&mut self, peer: &str, root: Digest) {
-        self.members.include(peer, root);
-        let InboxCheck { state, received, has_compared, .. } = &mut self.inbox_check;
+    /// Notes that this replica includes the state that a peer has reported.
+    pub fn include(&mut self, peer: &str, is_complete: bool) {
+        let Self { state, received, has_compared, .. } = self;
         match state {
-            State::Whole if self.members.get(peer).is_some_and(|member| member.complete) => *received = 0,
+            State::Whole if is_complete => *received = 0,
             State::Asking { peers, .. } => {
                 let Some(is_whole) = peers.get(peer).and_then(|peer| peer.is_whole) else { return };
                 peers.remove(peer);
@@ -136,74 +133,70 @@ impl Replica {
     }
 
     /// Takes the next step out of the doubt.
-    pub(super) fn check_inbox(&mut self, turn: &mut Turn<'_>) {
+    pub fn advance(&mut self, barrier: &mut Barrier, members: &Members, own: &str, turn: &mut Turn<'_>) -> CheckStep {
         let now = turn.now;
         let waited_ms = |at: Timestamp| now.0.abs_diff(at.0);
-        let InboxCheck { state, has_compared, .. } = &mut self.inbox_check;
+        let Self { state, has_compared, .. } = self;
         match state {
             State::Whole => {}
-            State::Doubted => *state = State::Draining(self.barrier.mark()),
-            State::Draining(mark) if !self.barrier.has_passed(*mark) => {}
+            State::Doubted => *state = State::Draining(barrier.mark()),
+            State::Draining(mark) if !barrier.has_passed(*mark) => {}
             // An answer has shown a difference, perhaps.
-            State::Searching(at) | State::Asking { at, .. } if waited_ms(*at) < ANSWER_MS => self.repair.hurry(now),
+            State::Searching(at) | State::Asking { at, .. } if waited_ms(*at) < ANSWER_MS => {
+                return CheckStep::HurryRepair;
+            }
             // This replica has paused, so the silence of its peers says nothing.
             State::Searching(at) | State::Asking { at, .. } if waited_ms(*at) >= SILENT_MS => {
-                *state = State::Draining(self.barrier.mark());
+                *state = State::Draining(barrier.mark());
             }
-            State::Draining(_) | State::Searching(_) => self.choose_peers(turn),
+            State::Draining(_) | State::Searching(_) => return self.choose_peers(members, own, turn),
             State::Asking { peers, .. } => {
                 peers.retain(|_, peer| waited_ms(peer.heard_at) < SILENT_MS);
                 match (peers.is_empty(), *has_compared) {
                     (true, true) => *state = State::Whole,
-                    (true, false) => self.choose_peers(turn),
-                    (false, _) => self.ask_peers(turn),
+                    (true, false) => return self.choose_peers(members, own, turn),
+                    (false, _) => return self.ask_peers(now),
                 }
             }
         }
+        CheckStep::Wait
     }
 
-    fn choose_peers(&mut self, turn: &mut Turn<'_>) {
+    fn choose_peers(&mut self, members: &Members, own: &str, turn: &mut Turn<'_>) -> CheckStep {
         let (now, number) = (turn.now, (turn.chance)() & !(IS_ANSWER | IS_WHOLE));
-        let awake = || self.members.awake_peers(&self.name, now).filter(|(_, member)| member.complete);
+        let awake = || members.awake_peers(own, now).filter(|(_, member)| member.complete);
         let count = awake().count();
         let chosen = awake().chain(awake()).skip((turn.chance)() as usize % count.max(1)).take(count.min(PEERS_MAX));
         let peers = chosen.map(|(name, _)| (name.to_owned(), Peer { heard_at: now, is_whole: None })).collect();
-        let InboxCheck { state, has_compared, .. } = &mut self.inbox_check;
+        let Self { state, has_compared, .. } = self;
         if count > 0 {
             *state = State::Asking { number, at: now, peers };
-            self.ask_peers(turn);
+            self.ask_peers(now)
         } else if *has_compared || matches!(state, State::Searching(_)) {
             *state = State::Whole;
+            CheckStep::Wait
         } else {
             *state = State::Searching(now);
-            self.send(Route::Everyone, Body::Probe(number), Some(PROBE_MS), turn);
+            CheckStep::Probe(number, vec![Route::Everyone])
         }
     }
 
-    fn ask_peers(&mut self, turn: &Turn<'_>) {
-        let State::Asking { number, at, peers } = &mut self.inbox_check.state else { return };
-        *at = turn.now;
-        let number = *number;
-        for name in peers.keys().cloned().collect::<Vec<_>>() {
-            self.send(Route::One(name), Body::Probe(number), Some(PROBE_MS), turn);
-        }
+    fn ask_peers(&mut self, now: Timestamp) -> CheckStep {
+        let State::Asking { number, at, peers } = &mut self.state else { return CheckStep::Wait };
+        *at = now;
+        CheckStep::Probe(*number, peers.keys().cloned().map(Route::One).collect())
     }
 
-    /// Takes in the question of a peer, or its answer.
-    pub(super) fn take_peers_probe(&mut self, from: Sender<'_>, number: u64, turn: &mut Turn<'_>) {
-        let peer = match &mut self.inbox_check.state {
-            State::Asking { number: asked, peers, .. } if number & !IS_WHOLE == *asked | IS_ANSWER => {
-                peers.get_mut(from.name())
-            }
-            _ => None,
-        };
-        if let Some(peer) = peer.filter(|_| from.complete) {
-            *peer = Peer { heard_at: turn.now, is_whole: Some(number & IS_WHOLE != 0) };
-            self.hear(from, Root::Current, turn);
-            self.compare(from, turn);
-        } else if self.hear(from, Root::Old, turn) && number & IS_ANSWER == 0 && from.name() != self.name {
-            let number = number & !IS_WHOLE | IS_ANSWER | if self.inbox_check.is_whole() { IS_WHOLE } else { 0 };
-            self.send(Route::One(from.name().to_owned()), Body::Probe(number), Some(PROBE_MS), turn);
-        }
+    /// Handles a probe of a complete peer. Returns whether it responds to the present check.
+    pub fn take_response(&mut self, from: &str, number: u64, now: Timestamp) -> bool {
+        let State::Asking { number: asked, peers, .. } = &mut self.state else { return false };
+        let Some(peer) = peers.get_mut(from).filter(|_| number & !IS_WHOLE == *asked | IS_ANSWER) else { return false };
+        *peer = Peer { heard_at: now, is_whole: Some(number & IS_WHOLE != 0) };
+        true
+    }
+
+    /// The number of the probe that responds to a peer's, unless that is a response itself.
+    pub fn response_to(&self, number: u64) -> Option<u64> {
+        (number & IS_ANSWER == 0).then(|| number & !IS_WHOLE | IS_ANSWER | if self.is_whole() { IS_WHOLE } else { 0 })
     }
 }

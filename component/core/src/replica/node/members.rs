@@ -1,22 +1,47 @@
 //! The record of this replica, and those of other members.
 
-use super::Replica;
-use super::repairing::ANSWER_MS;
+use super::Node;
+use super::broadcast::Way;
 use crate::effect::Route;
-use crate::ids::ranges::Ranges;
+use crate::ids::digest::Digest;
 use crate::member::{Member, News, Record, Roster};
+use crate::store::TtlFormat;
 use crate::time::{Timestamp, Turn};
 use crate::wire::formats::Formats;
-use crate::wire::frame::{ASK_AHEAD_MS, Ask, Body, Want};
+use crate::wire::frame::Body;
 
 /// The size of frames with members: a component never gives back the memory for encoding or decoding one.
 const MEMBERS_BYTES: usize = 16 * 1024;
 /// After this time a replica has heard of the awake members, even if their list was lost.
 const MEMBERS_HEARD_MS: u64 = 60_000;
-const MAX_LIST_REQUESTS: u8 = 3;
 
-impl Replica {
-    pub(super) fn note_clock(&mut self, name: &str, ahead_ms: i64, now: Timestamp) {
+/// The sender of a frame, by its header.
+#[derive(Clone, Copy, Debug)]
+pub struct Sender<'a> {
+    pub record: &'a Record,
+    pub complete: bool,
+    pub root: Digest,
+    pub bytes: usize,
+}
+
+impl<'a> Sender<'a> {
+    pub fn name(self) -> &'a str {
+        &self.record.name
+    }
+}
+
+/// Whether the root in a frame can be compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Root {
+    /// It is from before a freeze, or of no use for another reason.
+    Old,
+    /// It is from the midst of a repair. With a combiner the sender would send no later one soon.
+    Passing,
+    Current,
+}
+
+impl Node {
+    pub fn note_clock(&mut self, name: &str, ahead_ms: i64, now: Timestamp) {
         let Self { clocks, members, .. } = self;
         // One whose clock is far behind is no member: its lease seems to be over.
         clocks.retain(now, |name| members.get(name).is_none_or(|member| !member.left));
@@ -26,7 +51,7 @@ impl Replica {
     /// How far this replica's clock is ahead of that of most, or 0 within the allowed skew. Only
     /// the offsets of the peers that `is_trusted` accepts count. With one clock against one,
     /// either may be right, and expiring late does less harm.
-    pub(super) fn clock_ahead_ms(&self, now: Timestamp, is_trusted: impl Fn(&str) -> bool) -> u64 {
+    pub fn clock_ahead_ms(&self, now: Timestamp, is_trusted: impl Fn(&str) -> bool) -> u64 {
         let off = self.clocks.off_by_more_than(self.config.skew_ms);
         let mut off: Vec<(&str, i64)> = off.filter(|(name, _)| is_trusted(name)).collect();
         if off.is_empty() {
@@ -43,40 +68,27 @@ impl Replica {
         if middle < behind { off[middle].1.unsigned_abs() } else { 0 }
     }
 
-    pub(super) fn record(&self) -> Record {
+    pub fn record(&self) -> Record {
         Record {
             name: self.name.clone(),
             incarnation: self.incarnation,
             left: self.has_left,
             awake_until: self.awake_until,
-            host: Formats::OWN.told_with(&self.config.host, self.folding.is_held).into(),
+            host: Formats::OWN.told_with(&self.config.host, self.holds_folding).into(),
             region: (*self.config.region).into(),
             zone: (*self.config.zone).into(),
         }
     }
 
     /// Whether this replica may not know all members, since no peer has listed them yet.
-    pub(super) fn lacks_member_list(&self, now: Timestamp) -> bool {
+    pub fn lacks_member_list(&self, now: Timestamp) -> bool {
         let has_founded = self.config.bootstrap_ms == 0 || self.repair.found_nobody() || self.members.len() <= 1;
         let has_heard_all = now.since_ms(Timestamp(self.incarnation)) > MEMBERS_HEARD_MS;
         !(self.members.has_list || has_founded || has_heard_all)
     }
 
-    /// Asks a peer for its list of members if that is missing. The list precedes only the response
-    /// to a full fetch, which a replica with stored state does not need, and it can be lost.
-    pub(super) fn request_member_list(&mut self, peer: &str, turn: &Turn<'_>) {
-        if !self.lacks_member_list(turn.now) || self.members.list_requests >= MAX_LIST_REQUESTS {
-            return;
-        }
-        self.members.list_requests += 1;
-        let want = Want::All { ranges: Ranges::default(), members: true };
-        let until_ms = turn.now.plus_ms(ASK_AHEAD_MS).0;
-        let ask = Ask { session: 0, budget_bytes: self.config.repair_bytes, until_ms, want };
-        self.send(Route::One(peer.to_owned()), Body::Ask(ask), Some(ANSWER_MS), turn);
-    }
-
     /// `from`: the sender of the list.
-    pub(super) fn take_members(&mut self, members: &Roster, from: Option<&str>, turn: &Turn<'_>) {
+    pub fn take_members(&mut self, members: &Roster, from: Option<&str>, turn: &Turn<'_>) {
         // The own record is known best here.
         for (name, member) in members.iter() {
             if *name != self.name && self.members.observe_told(name, member, turn.now) {
@@ -85,7 +97,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn send_members(&mut self, to: &str, news: &News, turn: &Turn<'_>) {
+    pub fn send_members(&mut self, to: &str, news: &News, turn: &Turn<'_>) {
         let bodies = match news {
             News::Of(names) => {
                 let known = names.iter().filter_map(|name| Some((&**name, self.members.get(name)?)));
@@ -118,7 +130,7 @@ impl Replica {
     }
 
     /// Forwards a new record in the overlay.
-    pub(super) fn pass_on_member(&mut self, name: &str, from: Option<&str>, turn: &Turn<'_>) {
+    pub fn pass_on_member(&mut self, name: &str, from: Option<&str>, turn: &Turn<'_>) {
         if let Some(overlay) = &mut self.overlay {
             overlay.tell(name, from, turn.now);
         }
@@ -126,7 +138,7 @@ impl Replica {
 
     /// The inbox of a member is gone. Own writes that were sent to it alone are sent to the inbox of this replica
     /// instead, so that the broker keeps them.
-    pub(super) fn lose(&mut self, name: &str, turn: &Turn<'_>) {
+    pub fn lose(&mut self, name: &str, turn: &Turn<'_>) {
         if name == self.name {
             return;
         }
@@ -138,5 +150,76 @@ impl Replica {
         if let Some(overlay) = &mut self.overlay {
             overlay.lose(name);
         }
+    }
+
+    /// Notes that this replica includes the state that a peer had at this digest.
+    pub fn include(&mut self, peer: &str, root: Digest) {
+        self.members.include(peer, root);
+        self.inbox_check.include(peer, self.members.get(peer).is_some_and(|member| member.complete));
+    }
+
+    /// Whether this replica sent the frame, as it receives its own frames to everyone too.
+    pub fn is_own(&mut self, from: Sender<'_>) -> bool {
+        let is_own = from.name() == self.name && from.record.incarnation == self.incarnation;
+        self.counts.dropped.own += u64::from(is_own);
+        is_own
+    }
+
+    /// Notes the record and the root of the sender. Gives false if that is this replica.
+    pub fn hear(&mut self, from: Sender<'_>, root: Root, turn: &mut Turn<'_>) -> bool {
+        if self.is_own(from) {
+            return false;
+        }
+        self.inbox_check.count(from.bytes);
+        let name = from.name();
+        if name == self.name {
+            // Sent by an earlier incarnation.
+            return true;
+        }
+        if self.members.observe(from.record, turn.now) {
+            self.pass_on_member(name, None, turn);
+        }
+        let is_loading = from.root == Digest::STILL_LOADING;
+        if self.loading.asleep.is_none() {
+            // A replica that still has its state from before a long freeze does not wait for others in the same situation.
+            self.repair.hear_loading(name, is_loading, turn.now);
+        }
+        let is_comparable = match root {
+            Root::Old => false,
+            Root::Passing => self.way(turn.now) != Way::Combined,
+            Root::Current => true,
+        };
+        // In an overlay roots are compared separately, once there are no writes.
+        let is_comparable = is_comparable && self.overlay.is_none() && !is_loading;
+        self.members.heard(name, from.complete, is_comparable.then_some(from.root), turn.now);
+        self.repair.hear(name, turn.now);
+        true
+    }
+
+    /// During an outage the records of members expire although they may be alive. A TTL in format 6
+    /// would then split the cluster, so the last result holds until the replica has caught up.
+    pub fn has_older_members(&self, now: Timestamp) -> bool {
+        let is_cut_off = self.outage.is_on() || self.caught_up_at().is_some_and(|at| now < at);
+        (is_cut_off && self.outage.had_older_members) || self.members.without(Formats::WITH_GENERATIONS, now).is_some()
+    }
+
+    pub fn ttl_format(&self, now: Timestamp) -> TtlFormat {
+        if self.has_older_members(now) {
+            TtlFormat::Plain
+        } else if self.store.has_ttls_with_generations() || (self.repair.is_complete() && !self.lacks_member_list(now))
+        {
+            TtlFormat::Generations
+        } else {
+            TtlFormat::Undecided
+        }
+    }
+
+    pub fn is_folding_understood(&self, now: Timestamp) -> bool {
+        !self.holds_folding && self.members.against_folding(now).is_none()
+    }
+
+    /// Remembers the result of [`Self::has_older_members`] in case an outage begins.
+    pub fn note_versions(&mut self, now: Timestamp) {
+        self.outage.had_older_members = self.has_older_members(now);
     }
 }

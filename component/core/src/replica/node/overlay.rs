@@ -1,72 +1,22 @@
-//! Writes along an overlay, on both sides.
+//! Sending and forwarding writes along an overlay.
 
-use crate::effect::{Effects, Route};
+use super::Node;
+use crate::effect::Route;
 use crate::member::Presence;
-use crate::replica::Replica;
-use crate::replica::incoming::Sender;
-use crate::spread::overlay::{self, Overlay, OverlayError, Parcel};
+use crate::spread::overlay;
+use crate::spread::overlay::{Overlay, Parcel};
 use crate::store::{Range, Store};
 use crate::time::Turn;
 use crate::wire::brief::{Brief, Head};
 use crate::wire::chunk::Chunk;
-use crate::wire::frame::{Body, Frame, OverlayDelta};
+use crate::wire::frame::{Body, OverlayDelta};
 
 /// How long the broker keeps an announcement of a place in the tree, which is repeated anyway.
 const GREETING_TTL_MS: u32 = 60_000;
 
-impl Replica {
-    /// Sends to these neighbours from now on, once an interval; without any, to everyone.
-    pub fn set_neighbours(
-        &mut self,
-        neighbours: &[String],
-        interval_ms: u32,
-        turn: &mut Turn<'_>,
-    ) -> Result<Effects, OverlayError> {
-        overlay::check(&self.name, neighbours, interval_ms)?;
-        if self.config.log_bytes > 0 && !neighbours.is_empty() {
-            return Err(OverlayError::of_log());
-        }
-        self.begin(turn);
-        if self.overlay.is_some() && neighbours.is_empty() {
-            // The links are not used any more.
-            self.send_along(turn);
-        }
-        match &mut self.overlay {
-            overlay if neighbours.is_empty() => {
-                self.link_numbers = overlay.take().map_or(self.link_numbers, |overlay| overlay.numbers());
-            }
-            Some(overlay) => overlay.set(neighbours, interval_ms, turn.now),
-            overlay @ None => {
-                let mut new =
-                    Overlay::new(&self.name, neighbours, interval_ms, self.link_numbers, (turn.chance)(), turn.now);
-                if self.outbox.burst_dots().is_some() {
-                    new.expect(turn.now);
-                }
-                *overlay = Some(new);
-            }
-        }
-        self.members.forget_roots();
-        if self.is_awake {
-            self.work(turn);
-        }
-        Ok(self.effects(turn))
-    }
-
-    /// The overlay, if there is one. For tests.
-    pub fn overlay(&self) -> Option<&Overlay> {
-        self.overlay.as_ref()
-    }
-
-    /// How many live entries a frame brings; `None`: it is no frame of this cluster.
-    pub fn elements(&self, body: &[u8]) -> Option<u64> {
-        let frame = Frame::decode(body, &self.config.cluster).ok()?;
-        Some(frame.body.entry_count() as u64)
-    }
-
-    // --- out ---
-
+impl Node {
     /// Updates the place in the tree, and sends what is due.
-    pub(in crate::replica) fn tend_overlay(&mut self, turn: &mut Turn<'_>) {
+    pub fn tend_overlay(&mut self, turn: &mut Turn<'_>) {
         let Self { overlay: Some(overlay), members, recent_roots, .. } = self else { return };
         let now = turn.now;
         let is_there =
@@ -85,7 +35,7 @@ impl Replica {
     }
 
     /// Sends own and received writes on the links of the tree.
-    pub(in crate::replica) fn send_along(&mut self, turn: &Turn<'_>) {
+    pub fn send_along(&mut self, turn: &Turn<'_>) {
         let Some(overlay) = &mut self.overlay else { return };
         let burst = self.outbox.burst_dots().map(|dots| self.store.extract(&dots));
         if let Some(chunk) = &burst {
@@ -146,57 +96,14 @@ impl Replica {
     }
 
     /// Announces place, lease and root to all neighbours now.
-    pub(in crate::replica) fn greet_all(&mut self, turn: &Turn<'_>) {
+    pub fn greet_all(&mut self, turn: &Turn<'_>) {
         if let Some(overlay) = &mut self.overlay {
             overlay.say_to_all(turn.now);
         }
         self.greet(turn);
     }
 
-    // --- in ---
-
-    pub(in crate::replica) fn take_link(&mut self, sender: Sender<'_>, link: OverlayDelta, turn: &mut Turn<'_>) {
-        if self.is_own(sender) {
-            return;
-        }
-        let (from, Sender { record, complete, root, .. }) = (sender.name(), sender);
-        if from == self.name {
-            // Sent to itself by an earlier incarnation without neighbours.
-            if let Some(chunk) = self.resolve(link.chunk) {
-                self.make_room(&chunk, turn);
-                self.join(&chunk, None, turn);
-            }
-            return;
-        }
-        if self.members.observe(record, turn.now) {
-            self.pass_on_member(from, Some(from), turn);
-        }
-        self.repair.hear(from, turn.now);
-        let is_overlaid = self.overlay.is_some();
-        self.members.heard(from, complete, (!is_overlaid).then_some(root), turn.now);
-        let mut may_lack = match &mut self.overlay {
-            Some(overlay) => overlay.hear(record, complete, root, &link, turn.now),
-            None => false,
-        };
-        if !link.chunk.is_empty() {
-            match self.resolve(link.chunk) {
-                Some(chunk) => {
-                    self.make_room(&chunk, turn);
-                    self.join(&chunk, Some(from), turn);
-                    if let Some(overlay) = &mut self.overlay {
-                        overlay.knows(from, chunk.parts.iter().map(|part| part.writer));
-                    }
-                }
-                None => may_lack = true,
-            }
-        }
-        self.compare(sender, turn);
-        if may_lack && is_overlaid {
-            self.suspect_neighbour(from, turn);
-        }
-    }
-
-    pub(in crate::replica) fn resolve(&mut self, chunk: Brief) -> Option<Chunk> {
+    pub fn resolve(&mut self, chunk: Brief) -> Option<Chunk> {
         let Self { overlay, store, .. } = self;
         match overlay {
             Some(overlay) => chunk.resolve(|head| overlay.find(head, store)),
@@ -207,10 +114,8 @@ impl Replica {
         }
     }
 
-    // --- passing on ---
-
     /// Sends what is queued if the chunk would not fit into the same frame: else a removal could be separated from its replacement.
-    pub(in crate::replica) fn make_room(&mut self, chunk: &Chunk, turn: &Turn<'_>) {
+    pub fn make_room(&mut self, chunk: &Chunk, turn: &Turn<'_>) {
         let Some(overlay) = &self.overlay else { return };
         let bytes = overlay::weight(chunk) + self.outbox.burst_bytes();
         if overlay.is_full_for(bytes, self.config.frame_bytes as usize) {
@@ -219,9 +124,50 @@ impl Replica {
     }
 
     /// Queues the new part of a chunk for all neighbours but the one that sent it.
-    pub(in crate::replica) fn gather(&mut self, chunk: &Chunk, from: Option<&str>, turn: &Turn<'_>) {
+    pub fn gather(&mut self, chunk: &Chunk, from: Option<&str>, turn: &Turn<'_>) {
         if let Some(overlay) = &mut self.overlay {
             overlay.gather(&overlay::news(&self.store, chunk), from, turn.now);
         }
+    }
+
+    /// Suspects a neighbour whose frame may have been lost, unless its root shows that nothing is missing.
+    pub fn suspect_neighbour(&mut self, name: &str, turn: &mut Turn<'_>) {
+        let told = self.overlay.as_ref().and_then(|overlay| overlay.told_by(name));
+        let Some((complete, root)) = told else { return };
+        let is_worth_asking = complete || !self.repair.is_complete();
+        if is_worth_asking && root != self.store.root() && !self.recent_roots.has(root) {
+            self.members.heard(name, complete, Some(root), turn.now);
+            self.repair.suspect(name, turn);
+        }
+    }
+
+    /// Joins or changes the overlay. An empty list leaves it.
+    pub fn link_to(&mut self, neighbours: &[String], interval_ms: u32, turn: &mut Turn<'_>) {
+        if self.overlay.is_some() && neighbours.is_empty() {
+            // The links are not used any more.
+            self.send_along(turn);
+        }
+        match &mut self.overlay {
+            overlay if neighbours.is_empty() => {
+                self.broadcast.link_numbers =
+                    overlay.take().map_or(self.broadcast.link_numbers, |overlay| overlay.numbers());
+            }
+            Some(overlay) => overlay.set(neighbours, interval_ms, turn.now),
+            overlay @ None => {
+                let mut new = Overlay::new(
+                    &self.name,
+                    neighbours,
+                    interval_ms,
+                    self.broadcast.link_numbers,
+                    (turn.chance)(),
+                    turn.now,
+                );
+                if self.outbox.burst_dots().is_some() {
+                    new.expect(turn.now);
+                }
+                *overlay = Some(new);
+            }
+        }
+        self.members.forget_roots();
     }
 }

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use super::Replica;
-use super::incoming::Sender;
+use super::Node;
+use super::members::Sender;
+use crate::config::WRITER_MAX_MS;
 use crate::effect::Route;
-use crate::fold::WRITER_MAX_MS;
 use crate::ids::dot::{Dot, Seq, WriterId, time_of_rank};
 use crate::store::RemovedTotals;
 use crate::time::{Timestamp, Turn};
@@ -26,7 +26,7 @@ const OFFLINE_MIN_MS: u64 = 10_000;
 
 /// Writer ids that this replica may use or hand on.
 #[derive(Debug, Default)]
-pub(super) struct Spares {
+pub struct Spares {
     ids: Vec<Handover>,
     /// The numbers of the handovers so far, each with the time when its id was made.
     accepted: BTreeMap<u64, Timestamp>,
@@ -38,9 +38,9 @@ pub(super) struct Spares {
     is_heir: bool,
 }
 
-impl Replica {
+impl Node {
     /// The present writer id, which is taken with the first write.
-    pub(super) fn own_writer(&mut self, turn: &mut Turn<'_>) -> WriterId {
+    pub fn own_writer(&mut self, turn: &mut Turn<'_>) -> WriterId {
         let is_offline = self.outage.is_on() && self.is_folding_understood(turn.now);
         let has_generations = !self.has_older_members(turn.now);
         let fits = |id: &WriterId| match id.is_offline() {
@@ -48,7 +48,7 @@ impl Replica {
             true => is_offline || turn.now.since_ms(id.made()) < OFFLINE_MIN_MS,
             false => !is_offline,
         };
-        if let Some(id) = self.writer.filter(fits)
+        if let Some(id) = self.writer.id.filter(fits)
             && self.may_use(id, turn.now)
             && !self.store.removed_totals.is_full()
         {
@@ -59,27 +59,27 @@ impl Replica {
                 && self.may_use(last.writer, turn.now)
                 && self.store.has_seen_up_to(last.writer, last.seq)
         };
-        let (id, cells) = match self.spares.ids.iter().position(is_ready).filter(|_| !self.repair.is_partial()) {
+        let (id, cells) = match self.writer.spares.ids.iter().position(is_ready).filter(|_| !self.repair.is_partial()) {
             _ if is_offline => (self.fresh_writer(turn).offline(), Default::default()),
             Some(at) => {
                 self.counts.inherited += 1;
-                let Handover { last, counters, .. } = self.spares.ids.swap_remove(at);
+                let Handover { last, counters, .. } = self.writer.spares.ids.swap_remove(at);
                 (last.writer, counters)
             }
             None => (self.fresh_writer(turn), Default::default()),
         };
         self.store.removed_totals = RemovedTotals { writer: Some(id), cells };
-        *self.writer.insert(id)
+        *self.writer.id.insert(id)
     }
 
     /// Younger than all that are being folded, even if this clock is behind.
-    pub(super) fn fresh_writer(&self, turn: &mut Turn<'_>) -> WriterId {
+    pub fn fresh_writer(&self, turn: &mut Turn<'_>) -> WriterId {
         let id = WriterId::fresh(turn.now.max(time_of_rank(self.store.ledger().closed)), turn.chance);
         if self.has_older_members(turn.now) { id } else { id.with_generations() }
     }
 
     fn may_use(&self, id: WriterId, now: Timestamp) -> bool {
-        let lasts_ms = if self.folding.is_held { WRITER_MAX_MS } else { self.pace().writer_ms };
+        let lasts_ms = if self.holds_folding { WRITER_MAX_MS } else { self.pace().writer_ms };
         now.since_ms(id.made()) < lasts_ms && id.rank() >= self.store.ledger().closed
     }
 
@@ -87,18 +87,14 @@ impl Replica {
         self.overlay.is_none() && self.is_folding_understood(now)
     }
 
-    pub(super) fn is_folding_understood(&self, now: Timestamp) -> bool {
-        !self.folding.is_held && self.members.against_folding(now).is_none()
-    }
-
     /// At a farewell, hands all ids to the youngest peer. Without one they are kept, in case this replica is woken again.
-    pub(super) fn hand_over_writers(&mut self, turn: &mut Turn<'_>) {
-        let own = self.writer.take();
+    pub fn hand_over_writers(&mut self, turn: &mut Turn<'_>) {
+        let own = self.writer.id.take();
         if !self.may_hand_over(turn.now) {
             return;
         }
         let own = own.filter(|id| !id.is_offline()).and_then(|writer| self.handover_of(writer));
-        self.spares.ids.extend(own);
+        self.writer.spares.ids.extend(own);
         self.drop_old_spares(turn.now);
         let peer = self.members.awake_peers(&self.name, turn.now).max_by_key(|(_, member)| member.incarnation);
         if let Some((name, incarnation)) = peer.map(|(name, member)| (name.to_owned(), member.incarnation)) {
@@ -119,42 +115,43 @@ impl Replica {
     }
 
     /// Hands an id to the sender, if that is a newcomer.
-    pub(super) fn offer_writer(&mut self, to: Sender<'_>, turn: &mut Turn<'_>) {
+    pub fn offer_writer(&mut self, to: Sender<'_>, turn: &mut Turn<'_>) {
         self.drop_old_spares(turn.now);
-        let is_new = !to.complete && self.spares.last_heir != to.name();
-        let kept = usize::from(self.spares.is_heir && self.writer.is_none());
+        let is_new = !to.complete && self.writer.spares.last_heir != to.name();
+        let kept = usize::from(self.writer.spares.is_heir && self.writer.id.is_none());
         if is_new
-            && self.spares.ids.len() > kept
+            && self.writer.spares.ids.len() > kept
             && self.may_hand_over(turn.now)
             && self.send_spare(to.name(), to.record.incarnation, turn)
         {
-            self.spares.last_heir = to.name().to_owned();
+            self.writer.spares.last_heir = to.name().to_owned();
         }
     }
 
     fn send_spare(&mut self, name: &str, to: u64, turn: &mut Turn<'_>) -> bool {
-        let Some(spare) = self.spares.ids.pop() else { return false };
+        let Some(spare) = self.writer.spares.ids.pop() else { return false };
         let handover = Handover { to, number: (turn.chance)(), ..spare };
         self.send(Route::One(name.to_owned()), Body::Handover(handover), Some(60_000), turn);
         true
     }
 
-    pub(super) fn take_handover(&mut self, handover: Handover, now: Timestamp) {
+    pub fn take_handover(&mut self, handover: Handover, now: Timestamp) {
         self.drop_old_spares(now);
-        let (Spares { ids, accepted, forgotten_until, .. }, made) = (&mut self.spares, handover.last.writer.made());
+        let (Spares { ids, accepted, forgotten_until, .. }, made) =
+            (&mut self.writer.spares, handover.last.writer.made());
         *forgotten_until = Timestamp(now.0.saturating_sub(WRITER_MAX_MS)).max(*forgotten_until);
         accepted.retain(|_, made| made > forgotten_until);
         let has_room = ids.len() < SPARES_MAX && accepted.len() < ACCEPTED_MAX;
         let is_meant = handover.to == self.incarnation && made > *forgotten_until;
         if has_room && is_meant && accepted.insert(handover.number, made).is_none() {
             ids.push(handover);
-            self.spares.is_heir |= !self.repair.is_complete();
+            self.writer.spares.is_heir |= !self.repair.is_complete();
         }
     }
 
     fn drop_old_spares(&mut self, now: Timestamp) {
-        let mut ids = std::mem::take(&mut self.spares.ids);
+        let mut ids = std::mem::take(&mut self.writer.spares.ids);
         ids.retain(|spare| self.may_use(spare.last.writer, now));
-        self.spares.ids = ids;
+        self.writer.spares.ids = ids;
     }
 }

@@ -3,14 +3,14 @@
 //! The answering side responds only if the root of the other state proves the whole difference. Else the request is
 //! repeated in the long form, which [`crate::repair::serve`] answers.
 
-use super::Replica;
-use super::incoming::{Root, Sender};
-use super::repairing::ANSWER_MS;
+use super::{ANSWER_MS, AntiEntropy, compare};
 use crate::effect::Route;
 use crate::ids::digest::Digest;
 use crate::ids::dot::{Dot, Era, Seq, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::repair::holdback::Removals;
+use crate::replica::node::Node;
+use crate::replica::node::members::{Root, Sender};
 use crate::store::Difference;
 use crate::time::Turn;
 use crate::wire::brief::{Brief, Head, Name};
@@ -18,93 +18,93 @@ use crate::wire::chunk::{Chunk, ChunkEntries, ChunkEntry, ChunkPart};
 use crate::wire::frame::{Answer, Ask, Body, Near, Said, Want};
 use crate::wire::words::Words;
 
-impl Replica {
-    pub(super) fn answer_near(&mut self, from: Sender<'_>, ask: &Ask, turn: &mut Turn<'_>) {
-        self.repair.hear_briefly(from.name());
-        let said = match self.find_near(&ask.want, from.root, turn) {
+impl AntiEntropy {
+    pub fn answer_near(&mut self, node: &mut Node, from: Sender<'_>, ask: &Ask, turn: &mut Turn<'_>) {
+        node.repair.hear_briefly(from.name());
+        let said = match find_near(node, &ask.want, from.root, turn) {
             Some((said, difference)) => {
-                self.learn(difference, from, turn);
+                self.learn(node, difference, from, turn);
                 said
             }
             None => Said::Unclear,
         };
-        let body = self.encode(Body::Near(Near { session: ask.session, said }), turn);
-        let body = if body.len() > self.frame_max_bytes() {
-            self.encode(Body::Near(Near { session: ask.session, said: Said::Unclear }), turn)
+        let body = node.encode(Body::Near(Near { session: ask.session, said }), turn);
+        let body = if body.len() > node.frame_max_bytes() {
+            node.encode(Body::Near(Near { session: ask.session, said: Said::Unclear }), turn)
         } else {
             body
         };
-        self.send_encoded(Route::One(from.name().to_owned()), body, Some(ANSWER_MS));
+        node.send_encoded(Route::One(from.name().to_owned()), body, Some(ANSWER_MS));
     }
 
     /// Applies what a request shows about the state of its sender.
-    fn learn(&mut self, difference: Difference, from: Sender<'_>, turn: &mut Turn<'_>) {
+    fn learn(&mut self, node: &mut Node, difference: Difference, from: Sender<'_>, turn: &mut Turn<'_>) {
         if difference.knows_more {
-            return self.expect_news(from, turn);
+            return compare::expect_news(node, from, turn);
         }
         if !difference.gone_there.is_empty() {
             // All their replacements are here.
-            self.store.remove(difference.gone_there);
-            self.recent_roots.note(self.store.root());
+            node.store.remove(difference.gone_there);
+            node.recent_roots.note(node.store.root());
             self.has_gained = true;
         }
-        self.members.include(from.name(), from.root);
-        self.repair.dismiss(from.name());
+        node.members.include(from.name(), from.root);
+        node.repair.dismiss(from.name());
     }
 
-    /// The response, and the difference, if that is certain.
-    fn find_near(&self, want: &Want, root: Digest, turn: &Turn<'_>) -> Option<(Said, Difference)> {
-        if root == self.store.root() {
-            return Some((Said::Missed(Brief::default()), Difference::default()));
-        }
-        match want {
-            Want::Missed(words) => {
-                let dots = words.resolve(self.store.writer_of_tag(words.layout()))?;
-                if !dots.is_sorted_by(|one, next| one < next) {
-                    return None;
-                }
-                let difference = self.store.differ_by_gaps(&dots.iter().copied().collect(), root)?;
-                let chunk = told_by_place(self.store.extract(&difference.unseen_there), &dots, Era::at(turn.now));
-                Some((Said::Missed(chunk), difference))
-            }
-            Want::Near { layout, sketch } => {
-                let difference = self.store.differ_by_sketch(*layout, sketch, root)?;
-                let chunk = self.store.extract(&difference.unseen_there);
-                let knows = |writer| {
-                    let seen = self.store.seen(writer).unwrap_or_default();
-                    difference.unseen_there.of(writer).is_none_or(|unseen| unseen.len() < seen.len())
-                };
-                let gone: Vec<Dot> = difference.gone_here.dots().collect();
-                let gone = Words::of(*layout, &gone);
-                Some((Said::Lacking { gone, chunk: Brief::of(chunk, knows) }, difference))
-            }
-            Want::All { .. } | Want::Sketched { .. } | Want::Described { .. } => None,
-        }
-    }
-
-    pub(super) fn take_near(&mut self, from: Sender<'_>, near: Near, turn: &mut Turn<'_>) {
-        if !self.hear(from, Root::Passing, turn) {
+    pub fn take_near(&mut self, node: &mut Node, from: Sender<'_>, near: Near, turn: &mut Turn<'_>) {
+        if !node.hear(from, Root::Passing, turn) {
             return;
         }
-        self.repair.hear_briefly(from.name());
-        let Some(asked) = self.repair.asked_briefly(near.session) else { return };
+        node.repair.hear_briefly(from.name());
+        let Some(asked) = node.repair.asked_briefly(near.session) else { return };
         let told = match near.said {
             Said::Unclear => None,
             Said::Missed(chunk) => told_by_dot(chunk, &asked).map(|chunk| (chunk, Vec::new())),
             Said::Lacking { gone, chunk } => {
-                let gone = gone.resolve(self.store.writer_of_tag(gone.layout()));
-                self.resolve(chunk).zip(gone)
+                let gone = gone.resolve(node.store.writer_of_tag(gone.layout()));
+                node.resolve(chunk).zip(gone)
             }
         };
         let Some((chunk, gone)) = told else {
-            return self.repair.ask_at_length(near.session, turn.now);
+            return node.repair.ask_at_length(near.session, turn.now);
         };
         let mut removals: DotSet = gone.into_iter().collect();
-        self.observe_clocks(&chunk, turn);
-        let changed = self.store.join_piece(&chunk, &mut removals).changed();
+        node.observe_clocks(&chunk, turn);
+        let changed = node.store.join_piece(&chunk, &mut removals).changed();
         let mut gone = Removals::default();
         gone.add(&removals);
-        self.end_piece(from, &Answer::of_all(near.session), changed, gone, turn);
+        self.end_piece(node, from, &Answer::of_all(near.session), changed, gone, turn);
+    }
+}
+
+/// The response, and the difference, if that is certain.
+fn find_near(node: &Node, want: &Want, root: Digest, turn: &Turn<'_>) -> Option<(Said, Difference)> {
+    if root == node.store.root() {
+        return Some((Said::Missed(Brief::default()), Difference::default()));
+    }
+    match want {
+        Want::Missed(words) => {
+            let dots = words.resolve(node.store.writer_of_tag(words.layout()))?;
+            if !dots.is_sorted_by(|one, next| one < next) {
+                return None;
+            }
+            let difference = node.store.differ_by_gaps(&dots.iter().copied().collect(), root)?;
+            let chunk = told_by_place(node.store.extract(&difference.unseen_there), &dots, Era::at(turn.now));
+            Some((Said::Missed(chunk), difference))
+        }
+        Want::Near { layout, sketch } => {
+            let difference = node.store.differ_by_sketch(*layout, sketch, root)?;
+            let chunk = node.store.extract(&difference.unseen_there);
+            let knows = |writer| {
+                let seen = node.store.seen(writer).unwrap_or_default();
+                difference.unseen_there.of(writer).is_none_or(|unseen| unseen.len() < seen.len())
+            };
+            let gone: Vec<Dot> = difference.gone_here.dots().collect();
+            let gone = Words::of(*layout, &gone);
+            Some((Said::Lacking { gone, chunk: Brief::of(chunk, knows) }, difference))
+        }
+        Want::All { .. } | Want::Sketched { .. } | Want::Described { .. } => None,
     }
 }
 

@@ -1,0 +1,206 @@
+//! The part of a replica that every feature builds on: the store, the members, local writes and
+//! outgoing frames. It knows nothing of the features, which borrow it for the length of a call.
+
+pub mod barrier;
+pub mod broadcast;
+mod former_totals;
+mod inbox_check;
+mod join;
+pub mod members;
+pub mod outage;
+mod overlay;
+mod writer_id;
+pub mod writes;
+
+use crate::api::{DroppedView, TrafficView};
+use crate::config::{Config, FRAME_SLACK_BYTES, Pace};
+use crate::ids::dot::Dot;
+use crate::member::clocks::Clocks;
+use crate::member::{Members, name_from};
+use crate::repair::recent_roots::RecentRoots;
+use crate::repair::{Bounds, Repair};
+use crate::spread::outbox::{Outbox, Written};
+use crate::spread::overlay::Overlay;
+use crate::spread::share_watch::ShareWatch;
+use crate::spread::snapshot::Log;
+use crate::store::Store;
+use crate::time::{Timestamp, Turn};
+use crate::wire::formats::Formats;
+use barrier::Barrier;
+use broadcast::Broadcast;
+use inbox_check::InboxCheck;
+use outage::Outage;
+use writes::LocalWriter;
+
+pub struct Node {
+    pub config: Config,
+    pub name: String,
+    pub incarnation: u64,
+    /// The end of the awake period, as announced to peers.
+    pub awake_until: Timestamp,
+    pub is_awake: bool,
+    pub has_left: bool,
+    /// Whether the host keeps the cluster from folding.
+    pub holds_folding: bool,
+    pub store: Store,
+    pub recent_roots: RecentRoots,
+    /// Counts the changes to the set of retired writers.
+    pub ledger_generation: u64,
+    pub loading: Loading,
+    pub members: Members,
+    pub clocks: Clocks,
+    /// The sessions of repair, which determine whether the store is complete.
+    pub repair: Repair,
+    pub writer: LocalWriter,
+    pub outbox: Outbox,
+    pub broadcast: Broadcast,
+    /// `None` unless the host has set neighbours.
+    pub overlay: Option<Overlay>,
+    pub log: Log,
+    pub outage: Outage,
+    pub barrier: Barrier,
+    pub inbox_check: InboxCheck,
+    pub counts: Counts,
+}
+
+/// Stored state that has yet to be joined.
+#[derive(Default)]
+pub struct Loading {
+    /// The state from before a freeze beyond the retention, kept until bootstrap completes.
+    pub asleep: Option<Store>,
+    /// When to announce again that a checkpoint is loading. `None` if none is.
+    pub announce_at: Option<Timestamp>,
+}
+
+/// What `/v1/status` counts.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Counts {
+    pub dropped: DroppedView,
+    pub sent: TrafficView,
+    pub received: TrafficView,
+    pub asks_answered: u64,
+    pub shares: u64,
+    pub combined: u64,
+    pub redone: u64,
+    pub redo_refused: u64,
+    pub rescued: u64,
+    pub inherited: u64,
+    pub fired: u64,
+    pub fire_failed: u64,
+    pub leases_granted: u64,
+    pub leases_refused: u64,
+}
+
+impl Node {
+    pub fn new(config: Config, turn: &mut Turn<'_>) -> Self {
+        Self {
+            name: config.name.clone().unwrap_or_else(|| name_from((turn.chance)())),
+            incarnation: turn.now.0,
+            awake_until: turn.now,
+            is_awake: false,
+            has_left: false,
+            holds_folding: false,
+            store: Store::new(),
+            recent_roots: RecentRoots::default(),
+            ledger_generation: 0,
+            loading: Loading::default(),
+            members: Members::new(config.retention_ms, config.skew_ms),
+            clocks: Clocks::default(),
+            repair: Self::new_repair(&config),
+            writer: LocalWriter::new(config.store_bytes),
+            outbox: Outbox::default(),
+            broadcast: Broadcast::default(),
+            overlay: None,
+            log: Log::new(config.log_bytes),
+            outage: Outage::default(),
+            barrier: Barrier::default(),
+            inbox_check: InboxCheck::new(config.bootstrap_ms == 0),
+            counts: Counts::default(),
+            config,
+        }
+    }
+
+    pub fn bounds(config: &Config) -> Bounds {
+        Bounds {
+            repair_bytes: config.repair_bytes,
+            bootstrap_ms: config.bootstrap_ms.into(),
+            has_log: config.log_bytes > 0,
+        }
+    }
+
+    fn new_repair(config: &Config) -> Repair {
+        let bounds = Self::bounds(config);
+        if config.bootstrap_ms == 0 { Repair::founder(bounds) } else { Repair::newcomer(bounds) }
+    }
+
+    /// Begins a new incarnation with an empty store, after a freeze beyond the retention. Returns
+    /// the writes that the broker had not confirmed.
+    pub fn reincarnate(&mut self, turn: &mut Turn<'_>) -> Vec<Written> {
+        self.incarnation = turn.now.0.max(self.incarnation + 1);
+        // Not `Store::default()`, whose first changes no checkpoint would include.
+        let asleep = std::mem::replace(&mut self.store, Store::new());
+        if !asleep.is_empty() {
+            self.loading.asleep = Some(asleep);
+        }
+        self.outage.had_older_members = self.members.without(Formats::WITH_GENERATIONS, turn.now).is_some();
+        self.recent_roots = RecentRoots::default();
+        self.members = Members::new(self.config.retention_ms, self.config.skew_ms);
+        self.writer.id = None;
+        self.inbox_check.doubt();
+        // Even the founder of the database has to bootstrap now.
+        let bootstrap_ms = self.config.bootstrap_ms.max(1000);
+        self.repair = Self::new_repair(&Config { bootstrap_ms, ..self.config.clone() });
+        self.broadcast.share_watch = ShareWatch::default();
+        self.broadcast.beat_at = None;
+        self.log.abandon();
+        if let Some(overlay) = &mut self.overlay {
+            overlay.start_anew(&self.name, turn.now);
+        }
+        if self.is_awake {
+            self.repair.wake(turn, &self.store);
+        }
+        self.outbox.start_anew()
+    }
+
+    /// Whether bootstrap has completed and no repair is half applied.
+    pub fn is_whole(&self) -> bool {
+        self.repair.is_complete() && !self.repair.is_partial()
+    }
+
+    /// Whether the state is fit to decide by: it is awake, and neither a repair nor stored state is half joined.
+    pub fn can_decide(&self) -> bool {
+        self.is_awake && self.is_whole() && !self.is_loading()
+    }
+
+    /// Whether stored state is still to be joined.
+    pub fn is_loading(&self) -> bool {
+        self.loading.announce_at.is_some() || self.loading.asleep.is_some()
+    }
+
+    pub fn pace(&self) -> Pace {
+        Pace::of(&self.config)
+    }
+
+    /// Applies changes of the ledger, unless a repair may still bring the replacements for what that removes.
+    pub fn follow_ledger(&mut self) {
+        if !self.repair.is_partial() && self.store.apply_ledger() {
+            self.recent_roots.note(self.store.root());
+            self.ledger_generation += 1;
+        }
+    }
+
+    /// Until when corrections wait.
+    pub fn caught_up_at(&self) -> Option<Timestamp> {
+        self.outage.caught_up_at(self.pace())
+    }
+
+    /// Whether its writer was folded before this dot had arrived. `None`: that is not known any more.
+    pub fn was_folded_without(&self, dot: Dot) -> Option<bool> {
+        self.store.ledger().tails.of(dot.writer).map(|last| last < dot.seq.0)
+    }
+
+    /// The most bytes of a frame without its header.
+    pub fn frame_max_bytes(&self) -> usize {
+        (self.config.frame_bytes + FRAME_SLACK_BYTES) as usize
+    }
+}

@@ -1,0 +1,221 @@
+//! Local writes: runs a transaction on the store and queues its delta in the outbox.
+
+use std::rc::Rc;
+
+use super::Node;
+use super::former_totals::FormerTotals;
+use super::writer_id::Spares;
+use crate::config::{FRAME_SLACK_BYTES, KeyLimits};
+use crate::effect::FrameId;
+use crate::ids::clock::{Clock, Stamp};
+use crate::ids::dot::{Dot, Seq, WriterId};
+use crate::ids::observed::Observed;
+use crate::refusal::Refusal;
+use crate::spread::outbox::Written;
+use crate::store::Write;
+use crate::time::{Timestamp, Turn};
+use crate::types;
+use crate::types::counter;
+use crate::types::once::{Once, Retention};
+use crate::types::operation::Operation;
+use crate::values::cell::DataType;
+use crate::values::payload::baseline::Baseline;
+use crate::wire::formats::Formats;
+
+/// The most removals of one transaction, so that it fits the smallest frame.
+pub const REMOVALS_MAX: usize = 64;
+
+/// What this replica needs to make writes.
+pub struct LocalWriter {
+    /// `None` until the first write.
+    pub id: Option<WriterId>,
+    pub spares: Spares,
+    pub clock: Clock,
+    pub former_totals: FormerTotals,
+    /// The limits for the idempotency records of new writes.
+    pub key_retention: Retention,
+}
+
+impl LocalWriter {
+    pub fn new(store_bytes: u64) -> Self {
+        Self {
+            id: None,
+            spares: Spares::default(),
+            clock: Clock::default(),
+            former_totals: FormerTotals::new(store_bytes),
+            key_retention: Retention::new(KeyLimits::default(), store_bytes),
+        }
+    }
+}
+
+/// What became of operations that were applied.
+pub struct Applied {
+    /// The frame that will have them; none if they changed nothing.
+    pub after: Option<FrameId>,
+    /// Whether each of them changed anything.
+    pub changed: Vec<bool>,
+}
+
+impl Node {
+    /// Refuses what some member would not understand, and so drop with all else in the frame. Has what is to end begin now.
+    pub fn check_formats(
+        &self,
+        operations: &mut [(String, DataType, Operation)],
+        of_headers: Formats,
+        now: Timestamp,
+    ) -> Result<(), Refusal> {
+        let formats = operations.iter().map(|(_, data_type, operation)| operation.formats(*data_type));
+        if let Some(member) = self.members.without(formats.fold(of_headers, Formats::max), now) {
+            return Err(Refusal::NotAllUnderstand(member.to_owned()));
+        }
+        operations.iter_mut().try_for_each(|(_, _, operation)| operation.begin(now))
+    }
+
+    /// Applies all operations or none.
+    pub fn apply(
+        &mut self,
+        operations: Vec<(String, DataType, Operation)>,
+        observed: Option<Rc<Observed>>,
+        once: Option<Once>,
+        is_batch: bool,
+        turn: &mut Turn<'_>,
+    ) -> Result<Applied, Refusal> {
+        let (bound, is_partial) = (self.frame_max_bytes(), self.repair.is_partial());
+        let retention = self.writer.key_retention;
+        // A batch is visible as a whole, so it must fit one frame. A single removal may take several.
+        let may_cut = !is_batch && matches!(operations[..], [(.., Operation::Delete | Operation::RemoveFields(_))]);
+        let is_too_large = |write: &Write<'_>| write.wire_bytes() > bound || (write.is_cut() && !may_cut);
+        let run = |write: &mut Write<'_>, stamp| {
+            write.cut_at(if may_cut { bound - FRAME_SLACK_BYTES as usize } else { bound });
+            let mut changed = Vec::with_capacity(operations.len());
+            for (index, (name, data_type, operation)) in operations.iter().enumerate() {
+                let changes = write.changes();
+                types::apply(write, name, *data_type, operation, stamp)
+                    .map_err(|refusal| if is_batch { Refusal::InBatch(index, Box::new(refusal)) } else { refusal })?;
+                if is_too_large(write) {
+                    return Err(Refusal::BatchTooLarge);
+                }
+                changed.push(write.changes() > changes);
+            }
+            if is_partial && once.is_some() && write.dropped_values().any(|(dot, ..)| dot.writer != write.writer()) {
+                // That value may be newer than a first attempt whose record has not arrived yet.
+                return Err(Refusal::NotYet);
+            }
+            once.as_ref().map_or(Ok(()), |once| once.remember(write, stamp, retention))?;
+            if is_too_large(write) { Err(Refusal::BatchTooLarge) } else { Ok(changed) }
+        };
+        if may_cut && operations.iter().any(|(name, data_type, _)| self.store.is_large(name, *data_type)) {
+            // Otherwise the transaction would be undone and run again, to send the burst first.
+            self.flush_all(turn);
+        }
+        let writer = self.own_writer(turn);
+        let (made, changed) = self.transact(writer, observed.as_deref(), run, turn)?;
+        let after = made.map(|made| self.outbox.add(Written { operations, observed, once, ..made }));
+        Ok(Applied { after, changed })
+    }
+
+    /// Runs a transaction, which is to be added to the outbox then; `None` if it changed nothing.
+    pub fn transact<T>(
+        &mut self,
+        writer: WriterId,
+        observed: Option<&Observed>,
+        run: impl Fn(&mut Write<'_>, Stamp) -> Result<T, Refusal>,
+        turn: &mut Turn<'_>,
+    ) -> Result<(Option<Written>, T), Refusal> {
+        let stamp = self.writer.clock.tick(turn.now);
+        self.store.ttl_format = self.ttl_format(turn.now);
+        let limit = usize::try_from(self.config.store_bytes).unwrap_or(usize::MAX);
+        let fill = self.config.frame_bytes as usize;
+        let before = self.store.root();
+        let (made, outcome) = loop {
+            let mut write = Write::begin(&mut self.store, writer, limit).observing(observed);
+            let outcome = run(&mut write, stamp)?;
+            let wire_bytes = if write.is_cut() { fill } else { write.wire_bytes() };
+            let told_bytes = self.outbox.burst_bytes() + wire_bytes;
+            let is_full = self.overlay.as_ref().is_some_and(|overlay| overlay.is_full_for(told_bytes, fill));
+            if !is_full && !self.outbox.is_full_for(wire_bytes, fill) {
+                if !writer.is_for_folding() {
+                    if self.outbox.burst_bytes() == 0 {
+                        self.writer.former_totals.are_sent_before(write.first());
+                    }
+                    self.writer.former_totals.note(writer, write.counts());
+                }
+                let (first, counts) = (Dot { writer, seq: Seq(write.first()) }, write.take_counts());
+                let (earlier, last) = write.commit_pieces();
+                for piece in earlier {
+                    self.outbox.add(Written::of_piece(piece, first));
+                    self.flush_all(turn);
+                }
+                break (Written { counts, ..Written::of_piece(last, first) }, outcome);
+            }
+            // The burst is sent without this write: a frame that confirms earlier writes must still have the entries
+            // that this one replaces, since the next frame may get lost.
+            drop(write);
+            self.flush_all(turn);
+        };
+        if made.dots.is_empty() {
+            return Ok((None, outcome));
+        }
+        self.recent_roots.note_own(before, self.store.root(), turn.now);
+        if let Some(overlay) = &mut self.overlay {
+            overlay.expect(turn.now);
+        }
+        Ok((Some(made), outcome))
+    }
+
+    /// Writes without a request, also into a full store. What is refused changes nothing.
+    pub fn correct(&mut self, run: impl Fn(&mut Write<'_>) -> Result<(), Refusal>, turn: &mut Turn<'_>) {
+        let writer = self.own_writer(turn);
+        self.write_as(writer, run, turn);
+    }
+
+    /// The same under this id.
+    pub fn write_as(
+        &mut self,
+        writer: WriterId,
+        run: impl Fn(&mut Write<'_>) -> Result<(), Refusal>,
+        turn: &mut Turn<'_>,
+    ) {
+        let run = |write: &mut Write<'_>, _| {
+            write.lift_limit();
+            run(write)
+        };
+        if let Ok((Some(made), ())) = self.transact(writer, None, run, turn) {
+            // Nothing is to be made again after a long freeze: others have the entries of this writer then, or never will.
+            self.outbox.add(made);
+        }
+    }
+
+    pub fn drop_entries(&mut self, writer: WriterId, dots: &[Dot], turn: &mut Turn<'_>) {
+        for dots in dots.chunks(REMOVALS_MAX) {
+            let drop_all = |write: &mut Write<'_>| {
+                dots.iter().for_each(|dot| write.drop_dot(*dot));
+                Ok(())
+            };
+            self.write_as(writer, drop_all, turn);
+        }
+    }
+
+    /// Subtracts from own totals what others have deleted.
+    pub fn subtract_deleted(&mut self, turn: &mut Turn<'_>) {
+        for (cell, (seq, total)) in self.writer.former_totals.take_deleted() {
+            let Some(writer) = self.writer.former_totals.writer() else { return };
+            let baseline = Baseline { leaf: cell.leaf, up_to: Dot { writer, seq: Seq(seq) }, total };
+            if self.members.without(Formats::WITH_OBSERVED, turn.now).is_some() {
+                self.writer.former_totals.subtract(&cell, total);
+                self.correct(|write| counter::subtract_deleted(write, &cell, (seq, total)), turn);
+            } else if self.store.lacks_baseline(&cell, baseline) {
+                // The same baseline as the deleting replica would write, so that it counts once.
+                self.correct(|write| Ok(write.put(&cell.baselines(), &baseline.payload())?), turn);
+            }
+        }
+    }
+
+    /// The last frame with own writes that are not confirmed. What has failed is sent again at once, so that there is one.
+    pub fn last_unconfirmed(&mut self, turn: &Turn<'_>) -> Option<FrameId> {
+        if self.outbox.has_failed_writes() {
+            self.send_again(Timestamp(u64::MAX), turn);
+        }
+        self.outbox.last_with_writes()
+    }
+}
