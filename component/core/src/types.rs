@@ -60,7 +60,7 @@ pub fn apply(
 /// Appends a key's value to a JSON text; false, and nothing appended, if the key does not exist.
 pub fn read(store: &Store, name: &str, data_type: DataType, json: &mut String) -> bool {
     match data_type {
-        DataType::Map | DataType::Pair => map::read(store, name, data_type, json),
+        DataType::Map | DataType::Pair => paging::read_map(store, name, data_type, json),
         plain => store.find_value(&Cell::of_key(name, plain)).is_some_and(|cell| leaf::read(store, cell, plain, json)),
     }
 }

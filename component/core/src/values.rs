@@ -2,6 +2,7 @@
 
 pub mod catalog;
 pub mod cell;
+mod data_type;
 pub mod json;
 pub mod number;
 pub mod payload;

@@ -8,7 +8,6 @@ use std::rc::Rc;
 use serde::Serialize;
 
 use crate::api::header::{ABSENT, LEASE};
-use crate::api::listing::ANSWER_MAX_BYTES;
 use crate::api::page::{MembersPage, NamesPage};
 use crate::api::view::{MemberView, StatusView};
 use crate::refusal::Refusal;
@@ -17,6 +16,9 @@ use crate::types::empty_value;
 use crate::values::cell::DataType;
 use crate::values::json;
 use crate::views::View;
+
+/// The most bytes of values in one response.
+pub const ANSWER_MAX_BYTES: usize = 4 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {

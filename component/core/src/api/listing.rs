@@ -4,15 +4,12 @@ use std::fmt::Write as _;
 
 use serde::Serialize;
 
-use crate::api::answer::{Answer, item};
+use crate::api::answer::{ANSWER_MAX_BYTES, Answer, item};
 use crate::api::page::{KeyCursor, KeysPage, ValuesPage};
 use crate::refusal::Refusal;
 use crate::store::Store;
 use crate::types::{self, map, paging};
 use crate::values::cell::{Cell, DataType};
-
-/// The most bytes of values in one response.
-pub const ANSWER_MAX_BYTES: usize = 4 << 20;
 
 /// The first cells of all keys from a cell on whose names have this prefix. It takes no time for the other leaves of maps.
 fn keys<'s>(store: &'s Store, first: &Cell, prefix: &'s str) -> impl Iterator<Item = &'s Cell> + 's {

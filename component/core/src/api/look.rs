@@ -1,16 +1,11 @@
 //! How much of a key a read asks for.
 
-use std::ops::RangeInclusive;
-
 use crate::api::{cursor, page, query};
 use crate::refusal::Refusal;
 use crate::types::bound::Bound;
 use crate::types::paging::Position;
 use crate::values::cell::DataType;
 use crate::values::json::{self, Json};
-
-/// How many of the greatest a request may ask for.
-pub const TOP: RangeInclusive<usize> = 1..=1000;
 
 /// What a read of one key asks for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,7 +51,7 @@ impl Look {
         let part = match (fields, top) {
             (None, None) => Part::All,
             (Some(text), None) => Part::Fields(names(&text)?),
-            (None, Some(text)) => Part::Top(page::number_of("top", Some(text), TOP, 10)?),
+            (None, Some(text)) => Part::Top(page::number_of("top", Some(text), page::TOP, 10)?),
             (Some(_), Some(_)) => return Err(Refusal::BadRequest("fields and top exclude each other".into())),
         };
         let extent = match after.as_deref() {

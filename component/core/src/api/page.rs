@@ -2,12 +2,14 @@
 
 use std::ops::RangeInclusive;
 
-use crate::api::look::TOP;
 use crate::api::{hex, query};
 use crate::config::is_name;
 use crate::refusal::{Refusal, quoted};
 use crate::types::operation::{check_name, type_of_name};
 use crate::values::cell::{Cell, DataType};
+
+/// How many of the greatest a request may ask for.
+pub const TOP: RangeInclusive<usize> = 1..=1000;
 
 /// A page of `GET /v1/keys`.
 #[derive(Clone, Debug, PartialEq, Eq)]

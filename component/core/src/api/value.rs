@@ -1,8 +1,8 @@
 //! Responses with the value of one key, within the size limit for responses.
 
+use crate::api::answer::ANSWER_MAX_BYTES;
 use crate::api::answer::Answer;
 use crate::api::cursor;
-use crate::api::listing::ANSWER_MAX_BYTES;
 use crate::api::look::{Extent, Look, Part};
 use crate::refusal::Refusal;
 use crate::store::Store;

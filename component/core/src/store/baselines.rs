@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::state::{CellRef, EntryRef, Store};
+use super::{CellRef, EntryRef, Store};
 use crate::ids::dot::WriterId;
 use crate::structures::recent::Recent;
 use crate::values::cell::{Cell, DataType};

@@ -9,7 +9,7 @@ use super::writer::seen_digest;
 use crate::ids::digest::Digest;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
-use crate::store::state::Store;
+use crate::store::Store;
 use crate::structures::sketch::Sketch;
 use crate::wire::words::Layout;
 

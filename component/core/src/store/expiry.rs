@@ -11,15 +11,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::lifetime::{Lifetime, precedes};
-use super::records::holds_records;
-use super::state::{CellRef, EntryRef, Store};
+use super::records::{COLLECTED_MAX, holds_records};
+use super::{CellRef, EntryRef, Store};
 use crate::ids::intervals::DotSet;
 use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::{Expiry, is_plain, of_target, target, target_of};
-
-/// How many items or records one step of a collection handles. Clients are served between steps.
-pub(super) const COLLECTED_MAX: usize = 500;
 
 /// Identifies an item: its base cell and, in a set, its element.
 pub type ItemKey = (Cell, Vec<u8>);

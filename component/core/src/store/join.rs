@@ -4,7 +4,8 @@ use super::known_cells::KnownCells;
 use super::writer::Writer;
 use crate::ids::dot::WriterId;
 use crate::ids::intervals::{DotSet, Intervals};
-use crate::store::state::{EntryRef, Joined, Store};
+use crate::store::state::Joined;
+use crate::store::{EntryRef, Store};
 use crate::wire::chunk::{Chunk, ChunkEntries, ChunkEntry, ChunkPart};
 
 impl Store {

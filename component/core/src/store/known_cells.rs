@@ -1,6 +1,6 @@
 //! The cells of a chunk or a tally, with their indices in the store.
 
-use crate::store::state::Store;
+use crate::store::Store;
 use crate::values::cell::{Cell, DataType};
 
 /// Each is searched for once.

@@ -1,6 +1,6 @@
 //! The leases of bounded counters, as they are stored. `types/rights.rs` has their meaning.
 
-use super::state::{EntryRef, Store};
+use super::{EntryRef, Store};
 use crate::time::Timestamp;
 use crate::values::catalog::Catalog;
 

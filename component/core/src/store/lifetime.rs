@@ -20,7 +20,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::state::{CellRef, EntryRef, Store};
+use super::{CellRef, EntryRef, Store};
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::time::Timestamp;

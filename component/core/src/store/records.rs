@@ -6,14 +6,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::expiry::COLLECTED_MAX;
-use super::state::{CellRef, ENTRY_BYTES, EntryRef, Store};
+use super::state::ENTRY_BYTES;
+use super::{CellRef, EntryRef, Store};
 use crate::ids::intervals::DotSet;
 use crate::time::Timestamp;
 use crate::values::cell::Cell;
 use crate::values::payload::expiry::Expiry;
 use crate::values::payload::request::KeyKind;
 use crate::values::payload::{dependency, request};
+
+/// How many items or records one step of a collection handles. Clients are served between steps.
+pub(super) const COLLECTED_MAX: usize = 500;
 
 #[derive(Debug, Default)]
 pub(super) struct Records {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::state::{EntryRef, Store};
+use super::{EntryRef, Store};
 use crate::ids::dot::{Dot, WriterId};
 use crate::values::cell::Cell;
 use crate::values::payload::baseline::Baseline;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::state::{EntryRef, Store};
 use super::writer::seen_digest;
+use super::{EntryRef, Store};
 use crate::ids::digest::Digest;
 use crate::ids::dot::{Dot, Rank, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};

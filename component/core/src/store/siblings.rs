@@ -1,6 +1,6 @@
 //! Finds out whether a cell is the only one of its key with a value, to keep the count of keys.
 
-use super::state::Store;
+use super::Store;
 use crate::values::cell::Cell;
 
 impl Store {

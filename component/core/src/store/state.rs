@@ -1,4 +1,4 @@
-//! The data of a store, with its indexes.
+//! Finds, adds and removes entries, and keeps the indexes up to date.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -6,17 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::rc::Rc;
 
-use super::attempts::RetryIndex;
-use super::baselines::{DeletedTotals, RemovedTotals};
-use super::expiry::{Deadlines, TtlFormat};
 use super::live::{HELD, Live};
-use super::records::Records;
-use super::repeats::Repeats;
-use super::retired::{Late, Retired};
-use super::sums::Sums;
-use super::table::{Entry, EntryView, Table};
-use super::touched::{Feed, Touched};
-use super::writers::Writers;
+use super::table::{Entry, EntryView};
+use super::{CellRef, CellState, EntryRef, Store};
 use crate::ids::digest::Digest;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
@@ -24,77 +16,12 @@ use crate::structures::blocks::{Blocks, Position};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::{Payload, dependency, request, total};
 
-/// The state of a replica.
-#[derive(Default)]
-pub struct Store {
-    pub(super) writers: Writers,
-    pub(super) cells: Vec<CellState>,
-    pub(super) cell_index: BTreeMap<Rc<Cell>, u32>,
-    pub(super) free_cells: Vec<u32>,
-    pub(super) cells_forgotten: u64,
-    pub(super) key_count: usize,
-    pub(super) table: Table,
-    /// How many entries stand with their writers and not in the table.
-    pub(super) held_count: usize,
-    /// Sum of the writers' digests.
-    pub(super) root: Digest,
-    /// Bytes of payloads on the heap and of cells' texts.
-    pub(super) text_bytes: usize,
-    /// The number of checkpoints taken, plus 1.
-    pub(super) save_version: u32,
-    pub(super) deadlines: Deadlines,
-    pub(super) records: Records,
-    /// How many cells have a generation. Without any, reads do not look for them.
-    pub(super) generation_count: usize,
-    /// Set by the replica, which knows the members.
-    pub ttl_format: TtlFormat,
-    pub(super) touched: Touched,
-    /// What views and triggers have yet to follow.
-    pub feed: Feed,
-    /// How many entries are baselines: mostly none, and then reads do not look for any.
-    pub(super) baseline_count: usize,
-    pub(super) repeats: Repeats,
-    pub(super) retries: RetryIndex,
-    pub(super) fold_count: usize,
-    pub(super) sums: Sums,
-    pub(super) retired: Retired,
-    /// The slots of the dependencies of tokens that were not yet found to be met.
-    pub(super) unmet: BTreeSet<u32>,
-    /// See the type.
-    pub late: Late,
-    /// Local to this replica, and no part of the replicated state.
-    pub removed_totals: RemovedTotals,
-    /// Likewise.
-    pub(super) deleted_totals: DeletedTotals,
-}
-
-/// A cell with live entries.
-pub(super) struct CellState {
-    pub(super) cell: Rc<Cell>,
-    /// Slots of the live entries in the table, by element and dot.
-    pub(super) entries: Blocks<u32>,
-    /// How many more stand with their writers.
-    pub(super) held: u32,
-    /// For counters, the sum of each writer's newest entry.
-    pub(super) total: i128,
-    /// For counters, how many entries are not their writer's newest.
-    pub(super) outdated: usize,
-}
-
 /// The part of an entry in the total of a counter.
 struct Share {
     amount: i128,
     /// Whether its writer has no other entry there.
     is_only: bool,
 }
-
-/// A cell's index, valid until the store next changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CellRef(pub(super) u32);
-
-/// An entry's slot, valid until the store next changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EntryRef(pub(super) u32);
 
 /// What a join changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

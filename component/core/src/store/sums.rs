@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::state::{EntryRef, Store};
+use super::{EntryRef, Store};
 use crate::ids::dot::{Dot, Rank, WriterId};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use super::Store;
 use super::records::holds_records;
-use super::state::Store;
 use crate::values::cell::{Cell, DataType};
 
 /// The most names that are noted; beyond that any key may have changed.

@@ -2,7 +2,8 @@
 
 use serde::Serialize;
 
-use super::state::{CELL_BYTES, CellRef, ENTRY_BYTES, Store};
+use super::state::{CELL_BYTES, ENTRY_BYTES};
+use super::{CellRef, Store};
 use crate::values::cell::DataType;
 
 /// A key with more entries is large.

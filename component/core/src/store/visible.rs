@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::lifetime::Piece;
-use super::state::{CellRef, EntryRef, Store};
+use super::{CellRef, EntryRef, Store};
 use crate::values::cell::{Cell, DataType};
 
 /// How many expired items a count of the keys looks at.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::ids::dot::{Dot, Seq};
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::ids::ranges::Range;
-use crate::store::state::Store;
+use crate::store::Store;
 use crate::store::table::EntryView;
 use crate::store::writer::SAVE_BLOCK;
 use crate::store::writer::Writer as WriterState;

@@ -7,7 +7,7 @@ use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::ids::observed::Observed;
-use crate::store::state::{EntryRef, Store};
+use crate::store::{EntryRef, Store};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
 use crate::values::payload::request::Skipped;

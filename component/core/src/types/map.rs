@@ -7,8 +7,8 @@ use crate::ids::clock::Stamp;
 use crate::refusal::Refusal;
 use crate::store::{CellRef, Store, Write};
 use crate::types::expiry::Lasting;
+use crate::types::leaf;
 use crate::types::operation::Operation;
-use crate::types::{leaf, paging};
 use crate::values::cell::{Cell, DataType, PATH_MAX_BYTES, PATH_MAX_FIELDS};
 use crate::values::number;
 
@@ -86,11 +86,6 @@ pub(super) fn leaves<'s>(
     cells.filter(move |(cell, _)| {
         cell.has_value() && !last.replace(cell).is_some_and(|last| cell.generation > 0 && cell.has_base(last))
     })
-}
-
-/// Appends the map as JSON; false if it has no leaf.
-pub fn read(store: &Store, name: &str, key_type: DataType, json: &mut String) -> bool {
-    paging::render_map(store, store.cells_of_key(name, key_type), 0, json)
 }
 
 /// The types under which a field has entries. A nested map comes last.

@@ -206,3 +206,8 @@ impl<'a> Writer<'a> {
         self.next.is_none()
     }
 }
+
+/// Appends the map as JSON; false if it has no leaf.
+pub fn read_map(store: &Store, name: &str, key_type: DataType, json: &mut String) -> bool {
+    render_map(store, store.cells_of_key(name, key_type), 0, json)
+}

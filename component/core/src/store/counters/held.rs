@@ -2,8 +2,9 @@
 //! writer takes anyway.
 
 use super::advance::Advance;
+use crate::store::Store;
 use crate::store::live::HELD;
-use crate::store::state::{Store, missing};
+use crate::store::state::missing;
 use crate::store::table::Entry;
 use crate::store::writer::SAVE_BLOCK;
 use crate::store::writer::{HELD_BYTES_MAX, NEWEST_BITS, NO_SLOT, State, Writer, newest_of};

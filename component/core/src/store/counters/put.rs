@@ -2,9 +2,10 @@
 
 use super::advance::Advance;
 use crate::ids::dot::WriterId;
+use crate::store::Store;
 use crate::store::known_cells::KnownCells;
 use crate::store::live::Live;
-use crate::store::state::{Joined, Store};
+use crate::store::state::Joined;
 use crate::store::writer::SAVE_BLOCK;
 use crate::store::writers::Absent;
 use crate::values::cell::DataType;

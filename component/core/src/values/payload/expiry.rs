@@ -13,7 +13,7 @@ use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::structures::codec::CodecError;
 use crate::time::Timestamp;
-use crate::values::cell::DataType;
+use crate::values::data_type::DataType;
 
 /// Times have 47 bits, which last until the year 6429. Bit 48 marks a lifted deadline.
 pub const TIME_END: u64 = 1 << 47;
