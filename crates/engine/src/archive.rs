@@ -1,7 +1,7 @@
 //! Stored state in an object store that all replicas share, without locks.
 //!
-//! The rules are those of `dayfly_host::storage`: no object is overwritten, and one is deleted only when a later one contains it. A save is one
-//! object, so it is stored whole or not at all. Together the objects contain each state that a replica has saved.
+//! A save is one object, so it is atomic. [`dayfly_host::storage::compaction`] decides when objects
+//! are replaced. Together they always contain every state that a replica has saved.
 //!
 //! Replicas append their changes, as deltas where those are much smaller than the changed parts.
 //! Now and then one merges: it joins the objects of the others into its state, stores one object
@@ -11,15 +11,16 @@ mod catalog;
 mod chain;
 mod object;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use dayfly_host::storage::Part;
+use dayfly_host::storage::compaction::{Compaction, writers_of};
 use futures_util::future::try_join_all;
 
-use self::catalog::{Catalog, Listing, Merge};
+use self::catalog::{Catalog, Listing};
 use self::chain::{Chain, stored_bytes};
 use self::object::Name;
 use crate::broker::BoxFuture;
@@ -159,18 +160,15 @@ impl Archive {
             return Ok(());
         }
         self.read(&listing, holder).await?;
-        let Some(merge) = self.due(&listing, holder).await? else { return Ok(()) };
-        let scope = match merge {
-            Merge::Rewrite(scope) => scope,
-            Merge::Concatenate(objects) => return self.concatenate(&listing, objects).await,
-        };
+        let Some(Compaction { rewrite, concatenate }) = self.due(&listing, holder).await? else { return Ok(()) };
+        if let Some(objects) = concatenate {
+            return self.concatenate(&listing, objects).await;
+        }
         // Chosen before the snapshot, which therefore contains them.
-        let replaced = self.catalog().replaced(&listing, &scope);
-        let (mut parts, unsaved) = holder.snapshot().await?;
+        let replaced = self.catalog().replaced(&listing, &rewrite);
+        let (parts, unsaved) = holder.snapshot().await?;
         self.catalog().note_state(&parts);
-        // A part may lack an entry because an unsaved one has what replaced it.
-        let unsaved = BTreeSet::from_iter(unsaved);
-        parts.retain(|part| scope.has(part.writer()) || unsaved.contains(&part.key));
+        let parts = rewrite.select(parts, unsaved);
         if !parts.is_empty() {
             self.put(Name::fresh(), parts).await?;
         }
@@ -196,13 +194,13 @@ impl Archive {
 
     /// Stores parts that the replica's state contains.
     async fn put(&self, name: Name, parts: Vec<Part>) -> Result<(), VaultError> {
-        let writers = catalog::writers_of(&parts);
+        let writers = writers_of(&parts);
         self.objects.put(name.to_string(), object::encode(parts)).await?;
         self.catalog().note_contained(name, writers);
         Ok(())
     }
 
-    async fn due(&self, listing: &Listing, holder: &impl Holder) -> Result<Option<Merge>, VaultError> {
+    async fn due(&self, listing: &Listing, holder: &impl Holder) -> Result<Option<Compaction<Name>>, VaultError> {
         let writers = self.catalog().writers();
         let retired = holder.retired(writers).await?;
         Ok(self.catalog().due(listing, &retired.into_iter().collect()))
@@ -235,7 +233,7 @@ impl Archive {
             None => "is broken, or of a later version".to_owned(),
             Some(parts) => {
                 self.catalog().note_read(&parts);
-                let writers = catalog::writers_of(&parts);
+                let writers = writers_of(&parts);
                 let Some(reason) = holder.join(parts).await? else {
                     self.catalog().note_contained(name, writers);
                     return Ok(());

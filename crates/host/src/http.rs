@@ -1,5 +1,6 @@
 //! HTTP behavior that is the same on every host. The hosts do the I/O.
 
+pub mod durability;
 pub mod origin;
 pub mod wait;
 pub mod wake;

@@ -12,35 +12,26 @@
 //!
 //! Some stores refuse keys that contain `/`, which stood in the place of `:` before. Such values are read and replaced all the same.
 //!
-//! A value is deleted only by an instance that has it in its state and has stored bundles since that tell all that it
-//! told. Of every writer that a deleted value speaks of, all that the instance knows is in those bundles: how a writer's
-//! dots are cut into parts is each instance's own affair, so a part alone does not replace another's part of the same
-//! name.
-//!
-//! Small bundles are merged into larger ones as in a log-structured merge tree: few values to read at a start, and a
-//! write is stored again a logarithmic number of times.
+//! [`compaction`] decides which bundles a checkpoint replaces.
 
+mod backlog;
 pub mod bundle;
+pub mod compaction;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::Future;
 
-pub use bundle::Part;
+pub use backlog::Backlog;
+pub use bundle::{BUNDLE_BYTES_MAX, Part};
+use compaction::{Blob, Compaction, LiveState, Rewrite, Tuning, Writers, writers_of};
 
-/// The most bytes of a bundle, unless one part alone is longer: DynamoDB takes 400 KB, the key included, and no other store of Spin
-/// less.
-pub const BUNDLE_BYTES_MAX: usize = 384 << 10;
 /// What stands between the parts of a key, and what did before.
 const SEPARATORS: [char; 2] = [':', '/'];
 /// The suffix of the key of a delta.
 const DELTA_SUFFIX: &str = "-delta";
 /// How many deltas and frames of writes may accumulate before a checkpoint replaces them.
 pub const WRITES_MAX: usize = 32;
-/// A bundle, or a whole state, of at most so many bytes is cheap to write again.
-const SMALL_BYTES_MAX: usize = BUNDLE_BYTES_MAX / 2;
-/// By how many bytes the bundles of a large state may exceed twice its size before all of it is written anew.
-const WASTE_BYTES_MAX: usize = 1 << 20;
 
 /// The operations of a key-value store. The text of an error is for people.
 pub trait Values {
@@ -80,7 +71,7 @@ pub struct Shelf<V> {
 struct Value {
     bytes: usize,
     /// The writers that the parts of a checkpoint bundle name. `None` for a delta or a frame.
-    writers: Option<BTreeSet<String>>,
+    writers: Option<Writers>,
 }
 
 /// What was stored.
@@ -137,7 +128,7 @@ impl<V: Values> Shelf<V> {
                     read.insert(key, Value { bytes, writers: None });
                 } else if let Some(parts) = bundle::decode(&value) {
                     let is_delta = key.ends_with(DELTA_SUFFIX);
-                    let writers = (!is_delta).then(|| parts.iter().map(|part| part.writer().to_owned()).collect());
+                    let writers = (!is_delta).then(|| writers_of(&parts));
                     let chunks = if is_delta { &mut loaded.deltas } else { &mut loaded.parts };
                     chunks.extend(parts.into_iter().map(|part| (key.clone(), part.chunk)));
                     read.insert(key, Value { bytes, writers });
@@ -197,13 +188,10 @@ impl<V: Values> Shelf<V> {
         !self.with_retired(retired).is_empty()
     }
 
-    /// The keys of such bundles.
-    fn with_retired(&self, retired: impl FnOnce(&[String]) -> Vec<String>) -> Vec<String> {
-        let known = self.known.borrow();
-        let bundles = || known.iter().filter_map(|(key, value)| Some((key, value.writers.as_ref()?)));
-        let named: BTreeSet<String> = bundles().flat_map(|(_, writers)| writers).cloned().collect();
-        let retired = BTreeSet::from_iter(retired(&Vec::from_iter(named)));
-        bundles().filter(|(_, writers)| !writers.is_disjoint(&retired)).map(|(key, _)| key.clone()).collect()
+    /// The retired writers that bundles name.
+    fn with_retired(&self, retired: impl FnOnce(&[String]) -> Vec<String>) -> Writers {
+        let named: Writers = self.known.borrow().values().filter_map(|value| value.writers.clone()).flatten().collect();
+        retired(&Vec::from_iter(named)).into_iter().collect()
     }
 
     /// Stores what has changed since it was last called, and replaces bundles that are small or name a forgotten writer.
@@ -225,13 +213,12 @@ impl<V: Values> Shelf<V> {
         }
         // All calls see the same state: nothing is awaited between them.
         let Saved { version, parts } = save(0);
-        let live = parts.iter().map(Part::stored_bytes).sum();
-        let mut merged = self.merged(live, changed.parts.iter().map(Part::stored_bytes).sum());
-        merged.extend(outdated);
-        let mut writers: BTreeSet<String> = changed.parts.iter().map(|part| part.writer().to_owned()).collect();
-        writers.extend(merged.iter().filter_map(|key| self.known.borrow()[key].writers.clone()).flatten());
+        let part_bytes = parts.iter().map(|part| (part.key.clone(), part.stored_bytes())).collect();
+        let unsaved_bytes = changed.parts.iter().map(Part::stored_bytes).sum();
+        let (rewrite, merged) = self.plan(&LiveState { part_bytes: &part_bytes, unsaved_bytes, retired: &outdated });
+        let parts = rewrite.select(parts, changed.parts.into_iter().map(|part| part.key));
         let mut stored = 0;
-        for bundle in bundle::encode(parts.into_iter().filter(|part| writers.contains(part.writer()))) {
+        for bundle in bundle::encode(parts.into_iter()) {
             let key = self.fresh_key("state");
             let (bytes, writers) = (bundle.bytes.len(), Some(bundle.writers));
             self.values.set(&key, bundle.bytes).await?;
@@ -247,34 +234,19 @@ impl<V: Values> Shelf<V> {
         Ok(stored)
     }
 
-    /// The values to replace, with so many bytes of state in all, of which so many have changed: all deltas and frames, and
-    /// the bundles that are small beside what is written anyway. All, if too much of what is stored is out of date.
-    fn merged(&self, live: usize, changed: usize) -> BTreeSet<String> {
+    /// Returns what a checkpoint rewrites, and the keys of the values that it replaces. These
+    /// include all deltas and frames, whose changes are in the unsaved parts.
+    fn plan(&self, state: &LiveState<'_>) -> (Rewrite, Vec<String>) {
         let known = self.known.borrow();
-        let stored: usize = known.values().filter(|value| value.writers.is_some()).map(|value| value.bytes).sum();
-        // Every instance that starts reads what is out of date.
-        let waste_max = if live <= SMALL_BYTES_MAX { live / 32 } else { live + WASTE_BYTES_MAX };
-        if self.replaces_all.get() || stored + changed > live + waste_max {
-            return known.keys().cloned().collect();
-        }
-        let mut merged = BTreeSet::new();
-        let mut written = changed;
-        let mut bundles = Vec::new();
-        for (key, value) in known.iter() {
-            match value.writers {
-                None => drop(merged.insert(key.clone())),
-                Some(_) => bundles.push((value.bytes, key)),
-            }
-        }
-        bundles.sort_unstable();
-        for (bytes, key) in bundles {
-            if bytes > 2 * written || bytes > SMALL_BYTES_MAX {
-                break;
-            }
-            merged.insert(key.clone());
-            written += bytes;
-        }
-        merged
+        let blobs = known.iter().map(|(key, value)| Blob { key, bytes: value.bytes, writers: value.writers.as_ref() });
+        let (bundles, deltas): (Vec<_>, Vec<_>) = blobs.partition(|blob| blob.writers.is_some());
+        let rewrite = match Compaction::due(Tuning::KEY_VALUE, &bundles, state) {
+            _ if self.replaces_all.get() => Rewrite::All,
+            Some(compaction) => compaction.rewrite,
+            None => Rewrite::Of(Writers::new()),
+        };
+        let replaced = rewrite.replaces(bundles).chain(deltas.iter().map(|blob| blob.key)).cloned().collect();
+        (rewrite, replaced)
     }
 
     fn fresh_key(&self, kind: &str) -> String {

@@ -1,22 +1,15 @@
-//! What a replica knows of the objects, and which of them are to be merged or deleted. No I/O.
+//! What a replica knows of the objects, as input for the compactor. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dayfly_host::storage::Part;
+use dayfly_host::storage::compaction::{Blob, Compaction, LiveState, Rewrite, Tuning, Writers};
 
 use super::object::{self, Name};
 use crate::checkpoint::VaultError;
 
 /// For how long a claim keeps others from merging, in milliseconds. Its replica may be dead.
 const CLAIM_MS: u64 = 30_000;
-/// By how many bytes the objects may exceed one and a half times the state before all are merged.
-const WASTE_BYTES_MAX: usize = 16 << 10;
-/// How many small objects there may be, each of which costs a newcomer a request. Small is what takes less than an even share of so many.
-const SMALL_MAX: usize = 16;
-/// Small objects are concatenated if rewriting their writers would upload this many times as much.
-const REWRITE_FACTOR_MAX: usize = 4;
-
-type Writers = BTreeSet<String>;
 
 /// The keys of a store by their kinds. Those of no kind are somebody else's, and are left alone.
 #[derive(Debug, Default)]
@@ -58,31 +51,6 @@ impl Listing {
 
     fn bytes(&self, counts: impl Fn(&Name) -> bool) -> usize {
         self.heads.iter().filter(|(name, _)| counts(name)).map(|(_, bytes)| bytes).sum()
-    }
-}
-
-/// How a merge produces the object that replaces others.
-#[derive(Debug)]
-pub(super) enum Merge {
-    /// From the replica's state, which drops outdated entries.
-    Rewrite(Scope),
-    /// From these objects, listed with their lengths and oldest first.
-    Concatenate(Vec<(Name, usize)>),
-}
-
-/// The writers that a merge stores, each with all its parts: replicas cut a writer's dots into parts differently.
-#[derive(Debug)]
-pub(super) enum Scope {
-    All,
-    Of(Writers),
-}
-
-impl Scope {
-    pub(super) fn has(&self, writer: &str) -> bool {
-        match self {
-            Self::All => true,
-            Self::Of(writers) => writers.contains(writer),
-        }
     }
 }
 
@@ -174,58 +142,24 @@ impl Catalog {
     }
 
     /// What to merge, if anything.
-    pub(super) fn due(&self, listing: &Listing, retired: &Writers) -> Option<Merge> {
-        let live: usize = self.lengths.values().sum();
+    pub(super) fn due(&self, listing: &Listing, retired: &Writers) -> Option<Compaction<Name>> {
         let stored = listing.bytes(|name| !self.unread.contains_key(name));
-        // Too little: somebody has deleted objects, or writers were forgotten since the lengths were noted.
-        if self.replaces_all || stored > live + live / 2 + WASTE_BYTES_MAX || stored < live / 2 {
-            return Some(Merge::Rewrite(Scope::All));
+        // Objects were deleted from outside, or writers were retired since the lengths were noted.
+        let is_short = stored < self.lengths.values().sum::<usize>() / 2;
+        if self.replaces_all || is_short {
+            return Some(Compaction::FULL);
         }
-        let small_bytes = (live / SMALL_MAX).max(WASTE_BYTES_MAX);
-        let (mut writers, mut small, mut has_retired) = (Writers::new(), Vec::new(), false);
-        for (name, bytes) in listing.heads.iter().filter(|(name, _)| !self.unread.contains_key(name)) {
-            let named = self.contained.get(name);
-            let (is_small, is_outdated) = (*bytes < small_bytes, named.is_some_and(|it| !it.is_disjoint(retired)));
-            small.extend(is_small.then_some((*name, *bytes)));
-            has_retired |= is_outdated;
-            if is_small || is_outdated {
-                writers.extend(named.into_iter().flatten().cloned());
-            }
-        }
-        if small.len() <= SMALL_MAX && !has_retired {
-            return None;
-        }
-        let is_rewritten = |key: &str| key.split('-').next().is_some_and(|writer| writers.contains(writer));
-        let rewritten: usize = self.lengths.iter().filter(|(key, _)| is_rewritten(key)).map(|(_, bytes)| bytes).sum();
-        let is_costly = rewritten > REWRITE_FACTOR_MAX * small.iter().map(|(_, bytes)| bytes).sum::<usize>();
-        let is_read = small.iter().all(|(name, _)| self.contained.contains_key(name));
-        Some(match is_costly && is_read && !has_retired {
-            true => Merge::Concatenate(smallest(small)),
-            false => Merge::Rewrite(Scope::Of(writers)),
-        })
+        let state = LiveState { part_bytes: &self.lengths, unsaved_bytes: 0, retired };
+        Compaction::due(Tuning::OBJECT_STORE, &self.blobs(listing), &state)
     }
 
-    /// The keys that a merge makes needless.
-    pub(super) fn replaced(&self, listing: &Listing, scope: &Scope) -> Vec<String> {
-        let is_covered = |name| self.contained.get(name).is_some_and(|named| named.iter().all(|it| scope.has(it)));
-        listing
-            .keys_of(&listing.heads.iter().filter(|(name, _)| is_covered(name)).map(|(name, _)| name.chain).collect())
+    /// The keys that a rewrite makes redundant.
+    pub(super) fn replaced(&self, listing: &Listing, rewrite: &Rewrite) -> Vec<String> {
+        listing.keys_of(&rewrite.replaces(self.blobs(listing)).map(|name| name.chain).collect())
     }
-}
 
-/// Keeps the smaller half of the objects, and each further one that is no larger than those before
-/// it together. So a byte is copied a logarithmic number of times.
-fn smallest(mut objects: Vec<(Name, usize)>) -> Vec<(Name, usize)> {
-    objects.sort_by_key(|(_, bytes)| *bytes);
-    let (mut count, mut total) = (0, 0);
-    while let Some((_, bytes)) = objects.get(count).filter(|(_, bytes)| count < SMALL_MAX / 2 || *bytes <= total) {
-        (count, total) = (count + 1, total + bytes);
+    fn blobs(&self, listing: &Listing) -> Vec<Blob<'_, Name>> {
+        let readable = listing.heads.iter().filter(|(name, _)| !self.unread.contains_key(name));
+        readable.map(|&(key, bytes)| Blob { key, bytes, writers: self.contained.get(&key) }).collect()
     }
-    objects.truncate(count);
-    objects.sort_unstable();
-    objects
-}
-
-pub(super) fn writers_of(parts: &[Part]) -> Writers {
-    parts.iter().map(|part| part.writer().to_owned()).collect()
 }

@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use super::BUNDLE_BYTES_MAX;
+/// The most bytes of a bundle, unless one part alone is longer: DynamoDB takes 400 KB, the key included, and no other store of Spin
+/// less.
+pub const BUNDLE_BYTES_MAX: usize = 384 << 10;
 
 /// The first byte of a bundle.
 const VERSION: u8 = 1;

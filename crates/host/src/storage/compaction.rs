@@ -1,0 +1,157 @@
+//! The compactor for every store that replicas share without locks: object stores, and Spin's
+//! key-value store. It decides what to write and what to delete. The caller does the I/O.
+//!
+//! A stored blob is never overwritten. A replica deletes one only if its own state contains that
+//! blob, and only after it has stored all parts of every writer that the blob names. Single parts
+//! would not do, since each replica splits a writer's dots into parts differently.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::bundle::{BUNDLE_BYTES_MAX, Part};
+
+/// How many small blobs may accumulate. Each costs a starting replica one request.
+const SMALL_MAX: usize = 16;
+/// A blob below this size is small, however small the state is.
+const SMALL_BYTES_MIN: usize = 16 << 10;
+/// Small blobs are concatenated if rewriting their writers would upload this many times as much.
+const REWRITE_FACTOR_MAX: usize = 4;
+
+/// Writer ids, as they appear in the keys of parts.
+pub type Writers = BTreeSet<String>;
+
+/// Returns the writers that these parts name.
+pub fn writers_of(parts: &[Part]) -> Writers {
+    parts.iter().map(|part| part.writer().to_owned()).collect()
+}
+
+/// The thresholds that suit a kind of store.
+#[derive(Clone, Copy)]
+pub struct Tuning {
+    /// How many outdated bytes are tolerated for a state of the given size.
+    waste_max: fn(usize) -> usize,
+    /// No blob of this size counts as small.
+    small_bytes_max: usize,
+}
+
+impl Tuning {
+    /// For objects of any size, where each request is billed.
+    pub const OBJECT_STORE: Self = Self { waste_max: |live| live / 2 + SMALL_BYTES_MIN, small_bytes_max: usize::MAX };
+
+    /// For values of bounded size. Spin's instances start often and each reads all values, so a
+    /// state that is cheap to rewrite is kept almost free of waste.
+    pub const KEY_VALUE: Self = Self {
+        waste_max: |live| if live <= BUNDLE_BYTES_MAX / 2 { live / 32 } else { live + (1 << 20) },
+        small_bytes_max: BUNDLE_BYTES_MAX / 2,
+    };
+}
+
+/// A stored object or value.
+pub struct Blob<'a, K> {
+    /// Identifies it to the caller.
+    pub key: K,
+    /// Its stored size.
+    pub bytes: usize,
+    /// The writers that it names. `None` if the replica has not loaded it.
+    pub writers: Option<&'a Writers>,
+}
+
+/// The replica's side of a compaction.
+pub struct LiveState<'a> {
+    /// The stored size of each part of the state, by its key.
+    pub part_bytes: &'a BTreeMap<String, usize>,
+    /// The size of the changes that the caller is about to store in any case.
+    pub unsaved_bytes: usize,
+    /// The writers that folding has retired.
+    pub retired: &'a Writers,
+}
+
+/// A compaction that is due.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Compaction<K> {
+    /// What to store again from the replica's state, which drops outdated entries.
+    pub rewrite: Rewrite,
+    /// A much cheaper alternative for stores without a size limit: replace these blobs, given with
+    /// their sizes, by their concatenation.
+    pub concatenate: Option<Vec<(K, usize)>>,
+}
+
+/// The writers whose parts are stored again.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Rewrite {
+    /// The whole state.
+    All,
+    /// Only these.
+    Of(Writers),
+}
+
+impl<K: Clone + Ord> Compaction<K> {
+    /// Replaces every loaded blob.
+    pub const FULL: Self = Self { rewrite: Rewrite::All, concatenate: None };
+
+    /// Returns a compaction if there is too much waste, if there are too many small blobs, or if a
+    /// blob names a retired writer.
+    pub fn due(tuning: Tuning, blobs: &[Blob<'_, K>], state: &LiveState<'_>) -> Option<Self> {
+        let live: usize = state.part_bytes.values().sum();
+        let stored: usize = blobs.iter().map(|blob| blob.bytes).sum();
+        if stored + state.unsaved_bytes > live + (tuning.waste_max)(live) {
+            return Some(Self::FULL);
+        }
+        let small_bytes = (live / SMALL_MAX).clamp(SMALL_BYTES_MIN, tuning.small_bytes_max);
+        let small: Vec<_> = blobs.iter().filter(|blob| blob.bytes < small_bytes).collect();
+        let outdated: Vec<_> =
+            blobs.iter().filter(|blob| blob.writers.is_some_and(|it| !it.is_disjoint(state.retired))).collect();
+        if small.len() <= SMALL_MAX && outdated.is_empty() {
+            return None;
+        }
+        let rewrite =
+            Rewrite::Of(small.iter().chain(&outdated).filter_map(|blob| blob.writers).flatten().cloned().collect());
+        let rewritten =
+            state.part_bytes.iter().filter(|(key, _)| key.split('-').next().is_some_and(|it| rewrite.has(it)));
+        let rewritten_bytes: usize = rewritten.map(|(_, bytes)| bytes).sum();
+        let is_costly = rewritten_bytes > REWRITE_FACTOR_MAX * small.iter().map(|blob| blob.bytes).sum::<usize>();
+        let can_concatenate = outdated.is_empty() && small.iter().all(|blob| blob.writers.is_some());
+        Some(Self { rewrite, concatenate: (is_costly && can_concatenate).then(|| smallest(small)) })
+    }
+}
+
+impl Rewrite {
+    /// Selects the parts to store from all parts of the state. Unsaved parts are always included:
+    /// another part may lack an entry whose replacement is in one of them.
+    pub fn select(&self, mut parts: Vec<Part>, unsaved_keys: impl IntoIterator<Item = String>) -> Vec<Part> {
+        let unsaved = BTreeSet::from_iter(unsaved_keys);
+        parts.retain(|part| self.has(part.writer()) || unsaved.contains(&part.key));
+        parts
+    }
+
+    /// Returns the blobs that may be deleted once the selected parts are stored. They must have
+    /// been loaded before those parts were taken from the state.
+    pub fn replaces<K>(&self, blobs: Vec<Blob<'_, K>>) -> impl Iterator<Item = K> {
+        blobs
+            .into_iter()
+            .filter(|blob| blob.writers.is_some_and(|all| all.iter().all(|it| self.has(it))))
+            .map(|blob| blob.key)
+    }
+
+    fn has(&self, writer: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Of(writers) => writers.contains(writer),
+        }
+    }
+}
+
+/// Picks the smaller half of the blobs, and each further one that is no larger than those before it
+/// together, so that a byte is copied a logarithmic number of times. Returns them in key order.
+fn smallest<K: Clone + Ord>(mut blobs: Vec<&Blob<'_, K>>) -> Vec<(K, usize)> {
+    blobs.sort_by_key(|blob| blob.bytes);
+    let (mut picked, mut total) = (Vec::new(), 0);
+    for blob in blobs {
+        if picked.len() >= SMALL_MAX / 2 && blob.bytes > total {
+            break;
+        }
+        total += blob.bytes;
+        picked.push((blob.key.clone(), blob.bytes));
+    }
+    picked.sort_unstable();
+    picked
+}
