@@ -1,22 +1,19 @@
 //! Stored state in an object store. Loading and tidying are tasks beside the loop, and have the loop call the component for them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use dayfly_host::storage::Part;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout, timeout_at};
 
-use super::stored::{LOADING_CALLS, Work};
-use super::{Drive, End};
+use super::End;
+use super::component::Component;
 use crate::archive::{Archive, Holder, Objects};
+use crate::broker::BoxFuture;
 use crate::checkpoint::VaultError;
 use crate::contract::{self, Saved};
 use crate::instance::unfit;
 use crate::lost::CallError;
-use crate::options::LEAVE_PATIENCE;
-use crate::options::Lease;
 
 /// Listings are billed like uploads. So tidying lists the store only after this many bytes of
 /// changes or this many rounds, and otherwise just deletes the replica's own superseded objects.
@@ -26,9 +23,6 @@ const UNLISTED_ROUNDS_MAX: u32 = 60;
 const UNTIDY_SAVES_MAX: u32 = 32;
 /// How many bytes of parts are joined in one go during the load.
 const JOINED_BYTES: usize = 1 << 20;
-/// How long a freeze waits for the store, and how long if that failed the last time. The next request waits for the freeze.
-const FREEZE_PATIENCE: Duration = Duration::from_secs(5);
-const FAILING_PATIENCE: Duration = Duration::from_secs(1);
 
 /// The store of one incarnation. Dropping it ends its task.
 pub(super) struct Archived {
@@ -60,7 +54,11 @@ impl Drop for Errand {
     }
 }
 
-type Call = Box<dyn FnOnce(&mut Drive) -> Result<(), End> + Send>;
+/// A save that has not begun.
+pub(super) type Work = BoxFuture<'static, Result<(), VaultError>>;
+
+/// Gets the component, and the version of its state that is stored.
+type Call = Box<dyn FnOnce(&mut Component, u64) -> Result<(), End> + Send>;
 
 /// What the task wants of the loop.
 pub(super) enum Step {
@@ -68,166 +66,9 @@ pub(super) enum Step {
     Done(Result<bool, VaultError>),
 }
 
-/// Waits for the task; forever, without one.
-pub(super) async fn next_step(archived: Option<&mut Archived>) -> Step {
-    let Some(errand) = archived.and_then(|it| it.errand.as_mut()) else { return std::future::pending().await };
-    match errand.calls.recv().await {
-        Some(call) => Step::Call(call),
-        None => Step::Done((&mut errand.task).await.unwrap_or_else(|error| Err(VaultError(error.to_string())))),
-    }
-}
-
-impl Drive {
-    /// Hands in what is stored. A replica that cannot read it ends: it could take itself for the first one of a new database.
-    pub(super) async fn load_archive(&mut self, objects: &Arc<dyn Objects>) -> Result<(), End> {
-        self.archived = None;
-        let archive = loop {
-            // There is none again if the component starts anew meanwhile.
-            let archived = self.archived.get_or_insert_with(|| Archived::load(Arc::clone(objects)));
-            match timeout(LOADING_CALLS, next_step(Some(archived))).await {
-                Ok(Step::Call(call)) => call(self)?,
-                Ok(Step::Done(outcome)) => {
-                    archived.errand = None;
-                    // A missing key is the better reason.
-                    if self.instance.check_cluster_keys()? {
-                        archived.archive.replace_all();
-                    }
-                    outcome.map_err(|error| unfit(error.0))?;
-                    break Arc::clone(&archived.archive);
-                }
-                Err(_) => self.call_while_loading().await?,
-            }
-        };
-        // One that started anew may have taken in more than the store has.
-        if self.driver.wakes() == 0 {
-            self.saved_version = self.instance.save(u64::MAX)?.version;
-            self.instance.reset_journal()?;
-            self.archived.iter_mut().for_each(|archived| archived.journal_version = Some(self.saved_version));
-        }
-        self.note_unread(archive.unread());
-        Ok(())
-    }
-
-    /// How the parts that have changed are stored; none if there is nothing to do.
-    pub(super) fn append(&mut self, Saved { version, parts }: Saved) -> Result<Option<Work>, End> {
-        let Some(archived) = self.archived.as_mut().filter(|_| !parts.is_empty()) else { return Ok(None) };
-        // After a failed save, or a move to another instance, the delta lacks unstored changes.
-        let is_contiguous = archived.journal_version.replace(version) == Some(self.saved_version);
-        let delta = self.instance.take_journal()?.filter(|_| is_contiguous).map(shelved);
-        archived.saves += 1;
-        let archive = Arc::clone(&archived.archive);
-        Ok(Some(Box::pin(async move { archive.append(shelved(parts), delta).await })))
-    }
-
-    /// Has tidying follow the next save that succeeds.
-    pub(super) fn want_tidying(&mut self) {
-        if let Some(archived) = &mut self.archived {
-            archived.is_tidying_due = true;
-        }
-    }
-
-    /// Begins to tidy, if that is due. Only a replica that is complete may be handed stored parts.
-    pub(super) fn tidy_if_due(&mut self) -> Result<(), End> {
-        let Some(archived) = &mut self.archived else { return Ok(()) };
-        let is_due = archived.is_tidying_due || archived.saves >= UNTIDY_SAVES_MAX;
-        let is_saved = self.saving.is_none() && !matches!(self.storing.outcome, Some(Err(_)));
-        if !is_due || !is_saved || archived.errand.is_some() || !self.driver.is_complete() {
-            return Ok(());
-        }
-        archived.is_tidying_due = false;
-        let generation = self.instance.folding_generation()?;
-        let has_saved = std::mem::take(&mut archived.saves) > 0;
-        archived.unlisted_rounds += u32::from(has_saved || archived.unlisted_rounds > 0);
-        let should_list = archived.is_untidy
-            || archived.generation != generation
-            || archived.unlisted_rounds >= UNLISTED_ROUNDS_MAX
-            || archived.archive.added_bytes() >= UNLISTED_BYTES_MAX;
-        let (archive, (sender, calls)) = (Arc::clone(&archived.archive), mpsc::channel(1));
-        let task = if should_list {
-            (archived.is_untidy, archived.unlisted_rounds, archived.generation) = (false, 0, generation);
-            tokio::spawn(async move { archive.tidy(&Caller { calls: sender, is_loading: false }).await })
-        } else if has_saved {
-            tokio::spawn(async move {
-                // The loop takes the closing of the channel for the end of the task.
-                let _sender = sender;
-                archive.prune().await.map(|()| true)
-            })
-        } else {
-            return Ok(());
-        };
-        archived.errand = Some(Errand { task, calls });
-        Ok(())
-    }
-
-    /// Does what the task that tidies wants.
-    pub(super) fn step(&mut self, step: Step) -> Result<(), End> {
-        let outcome = match step {
-            Step::Call(call) => return call(self),
-            Step::Done(outcome) => outcome,
-        };
-        let Some(archived) = &mut self.archived else { return Ok(()) };
-        archived.errand = None;
-        archived.is_untidy |= outcome != Ok(true);
-        let mut problems = archived.archive.unread();
-        problems.extend(outcome.err().map(|error| VaultError(format!("outdated objects stay for now: {}", error.0))));
-        if *self.storing.unread != *problems {
-            self.note_unread(problems);
-        }
-        Ok(())
-    }
-
-    /// Saves and tidies before a freeze or an end, for a bounded time. What is not done by then goes on after the thaw.
-    pub(super) async fn save_archive(&mut self, objects: &Arc<dyn Objects>) -> Result<(), End> {
-        // A host suspends a standing replica only to shut down and keep the inbox.
-        let is_shutdown = self.driver.is_leaving() || matches!(self.options.lease, Lease::Standing { .. });
-        let patience = match &self.storing.outcome {
-            _ if is_shutdown => LEAVE_PATIENCE,
-            // A frozen replica would not begin the save that these clients wait for.
-            _ if self.storing.is_awaited() => Duration::from_millis(self.options.confirm_ms),
-            Some(Err(_)) => FAILING_PATIENCE,
-            Some(Ok(())) | None => FREEZE_PATIENCE,
-        };
-        let until = Instant::now() + patience;
-        let Ok(saved) = timeout_at(until, self.save_to_the_end()).await else {
-            let timed_out = || VaultError(format!("{objects} cannot be written: no answer in time"));
-            let error = objects.outage().unwrap_or_else(timed_out);
-            self.note_vault_error(&error);
-            self.storing.outcome = Some(Err(error));
-            return Ok(());
-        };
-        saved?;
-        self.want_tidying();
-        if let Some(archived) = self.archived.as_mut().filter(|_| is_shutdown) {
-            archived.is_untidy |= archived.archive.added_bytes() > 0;
-        }
-        if !is_shutdown && objects.outage().is_some() {
-            // Nothing is lost by tidying later, and the next request waits for this freeze.
-            return Ok(());
-        }
-        loop {
-            self.tidy_if_due()?;
-            let Some(archived) = self.archived.as_mut().filter(|it| it.errand.is_some()) else { return Ok(()) };
-            let Ok(step) = timeout_at(until, next_step(Some(archived))).await else { return Ok(()) };
-            self.step(step)?;
-        }
-    }
-
-    /// Joins parts, and gives the reason if one was refused.
-    fn join(&mut self, parts: Vec<Part>) -> Result<Option<String>, End> {
-        let mut refusal = None;
-        for Part { key, chunk } in parts {
-            match self.instance.load(&contract::Part { key, chunk }) {
-                Ok(effects) => self.take(effects),
-                Err(CallError::Refused(reason)) => refusal = Some(reason),
-                Err(CallError::Lost(lost)) => return Err(lost.into()),
-            }
-        }
-        Ok(refusal)
-    }
-}
-
 impl Archived {
-    fn load(objects: Arc<dyn Objects>) -> Self {
+    /// Begins to load.
+    pub(super) fn load(objects: Arc<dyn Objects>) -> Self {
         let archive = Arc::new(Archive::new(objects));
         let (loading, (sender, calls)) = (Arc::clone(&archive), mpsc::channel(1));
         let caller = Caller { calls: sender, is_loading: true };
@@ -244,6 +85,105 @@ impl Archived {
             generation: 0,
         }
     }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.errand.is_some()
+    }
+
+    /// Waits for the task that loads or tidies. It is cancel safe.
+    pub(super) async fn next(&mut self) -> Step {
+        let Some(errand) = &mut self.errand else { return std::future::pending().await };
+        match errand.calls.recv().await {
+            Some(call) => Step::Call(call),
+            None => Step::Done((&mut errand.task).await.unwrap_or_else(|error| Err(VaultError(error.to_string())))),
+        }
+    }
+
+    /// Completes the load. Returns the problems with single objects.
+    pub(super) fn finish_load(
+        &mut self,
+        component: &mut Component,
+        outcome: Result<bool, VaultError>,
+        saved_version: &mut u64,
+    ) -> Result<Vec<VaultError>, End> {
+        self.errand = None;
+        // Checked first, since a missing key explains more than the failure that it causes.
+        if component.instance.check_cluster_keys()? {
+            self.archive.replace_all();
+        }
+        outcome.map_err(|error| unfit(error.0))?;
+        // A replica that has been awake may have merged more than the store has.
+        if component.driver.wakes() == 0 {
+            *saved_version = component.instance.save(u64::MAX)?.version;
+            component.instance.reset_journal()?;
+            self.journal_version = Some(*saved_version);
+        }
+        Ok(self.archive.unread())
+    }
+
+    /// Completes a round of tidying. Returns the problems that remain.
+    pub(super) fn finish_tidying(&mut self, outcome: Result<bool, VaultError>) -> Vec<VaultError> {
+        self.errand = None;
+        self.is_untidy |= outcome != Ok(true);
+        let mut problems = self.archive.unread();
+        problems.extend(outcome.err().map(|error| VaultError(format!("outdated objects stay for now: {}", error.0))));
+        problems
+    }
+
+    /// Makes tidying follow the next successful save.
+    pub(super) fn want_tidying(&mut self, is_shutdown: bool) {
+        self.is_tidying_due = true;
+        self.is_untidy |= is_shutdown && self.archive.added_bytes() > 0;
+    }
+
+    /// How the parts that have changed are stored; none if there is nothing to do.
+    pub(super) fn append(
+        &mut self,
+        component: &mut Component,
+        Saved { version, parts }: Saved,
+        saved_version: u64,
+    ) -> Result<Option<Work>, End> {
+        if parts.is_empty() {
+            return Ok(None);
+        }
+        // After a failed save, or a move to another instance, the delta lacks unstored changes.
+        let is_contiguous = self.journal_version.replace(version) == Some(saved_version);
+        let delta = component.instance.take_journal()?.filter(|_| is_contiguous).map(shelved);
+        self.saves += 1;
+        let archive = Arc::clone(&self.archive);
+        Ok(Some(Box::pin(async move { archive.append(shelved(parts), delta).await })))
+    }
+
+    /// Begins to tidy, if that is due. Only a replica that is complete may be handed stored parts.
+    pub(super) fn tidy_if_due(&mut self, component: &mut Component) -> Result<(), End> {
+        let is_due = self.is_tidying_due || self.saves >= UNTIDY_SAVES_MAX;
+        if !is_due || self.errand.is_some() || !component.driver.is_complete() {
+            return Ok(());
+        }
+        self.is_tidying_due = false;
+        let generation = component.instance.folding_generation()?;
+        let has_saved = std::mem::take(&mut self.saves) > 0;
+        self.unlisted_rounds += u32::from(has_saved || self.unlisted_rounds > 0);
+        let should_list = self.is_untidy
+            || self.generation != generation
+            || self.unlisted_rounds >= UNLISTED_ROUNDS_MAX
+            || self.archive.added_bytes() >= UNLISTED_BYTES_MAX;
+        let (archive, (sender, calls)) = (Arc::clone(&self.archive), mpsc::channel(1));
+        let task = if should_list {
+            (self.is_untidy, self.unlisted_rounds, self.generation) = (false, 0, generation);
+            tokio::spawn(async move { archive.tidy(&Caller { calls: sender, is_loading: false }).await })
+        } else if has_saved {
+            tokio::spawn(async move {
+                // The loop takes the closing of the channel for the end of the task.
+                let _sender = sender;
+                archive.prune().await.map(|()| true)
+            })
+        } else {
+            return Ok(());
+        };
+        self.errand = Some(Errand { task, calls });
+        Ok(())
+    }
 }
 
 /// A task's way to the component.
@@ -255,12 +195,12 @@ struct Caller {
 impl Caller {
     async fn call<T: Send + 'static>(
         &self,
-        call: impl FnOnce(&mut Drive) -> Result<T, End> + Send + 'static,
+        call: impl FnOnce(&mut Component, u64) -> Result<T, End> + Send + 'static,
     ) -> Result<T, VaultError> {
         let ((answer, answered), is_loading) = (oneshot::channel(), self.is_loading);
-        let call = move |drive: &mut Drive| {
-            if is_loading || drive.driver.is_complete() {
-                drop(answer.send(call(drive)?));
+        let call = move |component: &mut Component, saved_version| {
+            if is_loading || component.driver.is_complete() {
+                drop(answer.send(call(component, saved_version)?));
             }
             Ok(())
         };
@@ -281,19 +221,19 @@ impl Holder for Caller {
                 bytes += part.stored_bytes();
                 some.push(part);
             }
-            refusal = refusal.or(self.call(move |drive| drive.join(some)).await?);
+            refusal = refusal.or(self.call(move |component, _| join(component, some)).await?);
         }
         Ok(refusal)
     }
 
     async fn retired(&self, writers: Vec<String>) -> Result<Vec<String>, VaultError> {
-        self.call(move |drive| Ok(drive.instance.retired(&writers)?)).await
+        self.call(move |component, _| Ok(component.instance.retired(&writers)?)).await
     }
 
     async fn snapshot(&self) -> Result<(Vec<Part>, Vec<String>), VaultError> {
-        let snapshot = |drive: &mut Drive| {
-            let unsaved = drive.instance.save(drive.saved_version)?.parts.into_iter().map(|part| part.key).collect();
-            Ok((shelved(drive.instance.save(0)?.parts), unsaved))
+        let snapshot = |component: &mut Component, saved_version| {
+            let unsaved = component.instance.save(saved_version)?.parts.into_iter().map(|part| part.key).collect();
+            Ok((shelved(component.instance.save(0)?.parts), unsaved))
         };
         self.call(snapshot).await
     }
@@ -301,4 +241,17 @@ impl Holder for Caller {
 
 fn shelved(parts: Vec<contract::Part>) -> Vec<Part> {
     parts.into_iter().map(|part| Part { key: part.key, chunk: part.chunk }).collect()
+}
+
+/// Joins parts, and gives the reason if one was refused.
+fn join(component: &mut Component, parts: Vec<Part>) -> Result<Option<String>, End> {
+    let mut refusal = None;
+    for Part { key, chunk } in parts {
+        match component.instance.load(&contract::Part { key, chunk }) {
+            Ok(effects) => component.take(effects),
+            Err(CallError::Refused(reason)) => refusal = Some(reason),
+            Err(CallError::Lost(lost)) => return Err(lost.into()),
+        }
+    }
+    Ok(refusal)
 }

@@ -2,8 +2,9 @@
 
 use tokio::task::JoinSet;
 
-use super::stored::SaveOutcome;
-use super::{Drive, End};
+use super::End;
+use super::component::{Component, PerEpoch};
+use super::stored::{SaveOutcome, Storage};
 use crate::calls::CallReply;
 use crate::checkpoint::VaultError;
 use crate::options::Confirm;
@@ -11,40 +12,43 @@ use crate::options::Confirm;
 /// A call's id, and what came of it.
 pub(super) type Called = (u64, Result<CallReply, String>);
 
-/// The next call that has ended; never, without one.
-pub(super) async fn next_called(calls: &mut JoinSet<Called>) -> Called {
-    loop {
-        match calls.join_next().await {
-            Some(Ok(called)) => return called,
-            // Its thread has panicked. The component repeats a call whose outcome is not reported.
-            Some(Err(_)) => {}
-            None => std::future::pending().await,
+/// The calls in flight. One that finishes during a freeze is settled after the thaw. A new epoch
+/// may reuse their ids.
+#[derive(Default)]
+pub(super) struct Webhooks(PerEpoch<JoinSet<Called>>);
+
+impl Webhooks {
+    pub(super) fn is_idle(&mut self, epoch: u64) -> bool {
+        self.0.get(epoch).is_empty()
+    }
+
+    /// The next call that has ended; never, without one.
+    pub(super) async fn next(&mut self, epoch: u64) -> Called {
+        loop {
+            match self.0.get(epoch).join_next().await {
+                Some(Ok(called)) => return called,
+                // Its thread has panicked. The component repeats a call whose outcome is not reported.
+                Some(Err(_)) => {}
+                None => std::future::pending().await,
+            }
         }
     }
-}
 
-impl Drive {
     /// Begins the calls that the component wants made.
-    pub(super) fn begin_calls(&mut self) -> Result<(), End> {
-        let Some(post) = self.options.calls.as_ref().map(|calls| calls.post) else { return Ok(()) };
-        if self.driver.is_awake() && !self.driver.is_quiet() {
-            for call in self.instance.take_calls()? {
+    pub(super) fn begin(&mut self, component: &mut Component, storage: &mut Storage) -> Result<(), End> {
+        let Some(post) = component.options.calls.as_ref().map(|calls| calls.post) else { return Ok(()) };
+        if component.driver.is_awake() && !component.driver.is_quiet() {
+            for call in component.instance.take_calls()? {
                 // Like a response, the call reveals the write that made the trigger fire.
-                let stored = (self.options.confirm == Confirm::Stored).then(|| self.request_save());
-                self.calls.spawn_blocking(move || match stored.map(SaveOutcome::blocking_recv) {
+                let stored = (component.options.confirm == Confirm::Stored).then(|| storage.request_save(component));
+                self.0.get(component.epoch).spawn_blocking(move || match stored.map(SaveOutcome::blocking_recv) {
                     None | Some(Ok(Ok(()))) => (call.id, post(&call)),
                     Some(Ok(Err(VaultError(reason)))) => (call.id, Err(format!("the state is not stored: {reason}"))),
                     Some(Err(_)) => (call.id, Err("the replica has stopped".to_owned())),
                 });
             }
         }
-        self.driver.calling(!self.calls.is_empty());
-        Ok(())
-    }
-
-    pub(super) fn settle_call(&mut self, (id, outcome): Called) -> Result<(), End> {
-        let effects = self.instance.settle_call(id, outcome)?;
-        self.take(effects);
+        component.driver.calling(!self.is_idle(component.epoch));
         Ok(())
     }
 }

@@ -3,14 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dayfly_driver::{Action, Driver, Watch};
+use dayfly_host::http::durability;
 use tokio::time::timeout;
 
-use super::{Drive, End};
-use crate::broker::{BoxFuture, BrokerError, Link, LinkEvent, PROBE_MAX};
-use crate::report::Ended;
+use super::End;
+use super::counters::Counters;
+use super::native::{Clock, Native, Waiting};
+use super::responses::unconfirmed;
+use crate::broker::{Attachment, BoxFuture, Broker, BrokerError, Link, LinkEvent, PROBE_MAX};
+use crate::contract::Response;
+use crate::report::{Ended, Report};
+use crate::world::Chance;
 
 /// An attempt to connect.
-pub(super) type Attaching = BoxFuture<'static, Attempt>;
+type Attaching = BoxFuture<'static, Attempt>;
 
 /// How it ended.
 pub(super) struct Attempt {
@@ -22,23 +29,118 @@ pub(super) struct Attempt {
 /// How long one attempt may take: a broker that takes a connection and says nothing is away.
 const ATTACH_MAX: Duration = Duration::from_secs(20);
 
-/// Waits for an attempt; forever, without one.
-pub(super) async fn attached(attaching: Option<&mut Attaching>) -> Attempt {
-    match attaching {
-        Some(attaching) => attaching.await,
-        None => std::future::pending().await,
-    }
+pub(super) enum ConnectionEvent {
+    Link(LinkEvent),
+    Attached(Attempt),
 }
 
-/// The next event of a link; never, without one.
-pub(super) async fn next_event(link: Option<&mut Box<dyn Link>>) -> LinkEvent {
-    match link {
-        Some(link) => link.next().await,
-        None => std::future::pending().await,
-    }
+pub(super) struct Connection {
+    broker: Arc<dyn Broker>,
+    attachment: Attachment,
+    /// None while it is frozen, or while the broker cannot be reached.
+    link: Option<Box<dyn Link>>,
+    /// The attempt to get one.
+    attaching: Option<Attaching>,
+    /// Why there is no link, since the last one broke or an attempt failed.
+    unlinked: Option<String>,
+    /// The last link broke, and did not just end with an awake period.
+    broke: bool,
+    watch: Watch,
+    /// How often the process was found to have been stopped, and for how many milliseconds at longest.
+    gaps: (u64, u64),
+    clock: Clock,
+    rng: Chance,
+    counters: Counters,
 }
 
-impl Drive {
+impl Connection {
+    pub(super) fn new(
+        broker: Arc<dyn Broker>,
+        attachment: Attachment,
+        link: Box<dyn Link>,
+        clock: Clock,
+        rng: Chance,
+        counters: Counters,
+    ) -> Self {
+        counters.attached(link.backlog(), false);
+        Self {
+            broker,
+            attachment,
+            link: Some(link),
+            attaching: None,
+            unlinked: None,
+            broke: false,
+            watch: Watch::new(clock.now()),
+            gaps: (0, 0),
+            clock,
+            rng,
+            counters,
+        }
+    }
+
+    /// The name of the replica.
+    pub(super) fn name(&self) -> &str {
+        &self.attachment.name
+    }
+
+    pub(super) fn describe(&self, report: &mut Report) {
+        report.connected = self.link.is_some();
+        report.unlinked.clone_from(&self.unlinked);
+        report.blocked = self.link.as_ref().and_then(|link| link.blocked());
+        (report.freeze_gaps, report.freeze_gap_ms_max) = self.gaps;
+    }
+
+    /// Waits for an event of the link, or for the attempt to make one. It is cancel safe.
+    pub(super) async fn next(&mut self) -> ConnectionEvent {
+        match (&mut self.link, &mut self.attaching) {
+            (_, Some(attaching)) => ConnectionEvent::Attached(attaching.await),
+            (Some(link), None) => ConnectionEvent::Link(link.next().await),
+            (None, None) => std::future::pending().await,
+        }
+    }
+
+    pub(super) fn handle(&mut self, driver: &mut Driver<Native>, event: ConnectionEvent) -> Result<(), End> {
+        match event {
+            ConnectionEvent::Link(event) => self.hear(driver, event),
+            ConnectionEvent::Attached(attempt) => self.adopt(driver, attempt),
+        }
+    }
+
+    /// Stops connecting, and returns the link for the caller to close.
+    pub(super) fn take_link(&mut self) -> Option<Box<dyn Link>> {
+        self.attaching = None;
+        self.link.take()
+    }
+
+    /// Performs the driver's actions that do not block. Returns whether a response was sent.
+    pub(super) fn act(&mut self, driver: &mut Driver<Native>) -> bool {
+        let mut has_answered = false;
+        while let Some(action) = driver.next_action() {
+            has_answered |= matches!(action, Action::Answer(_));
+            match (action, &mut self.link) {
+                (Action::ServeAnyone(serve), Some(link)) => link.serve_anyone(serve),
+                (Action::Publish(frames), Some(link)) => {
+                    self.counters.sent(&frames);
+                    link.publish(frames);
+                }
+                (Action::Acknowledge(tags), Some(link)) => link.acknowledge(&tags),
+                (Action::ServeAnyone(_) | Action::Publish(_) | Action::Acknowledge(_), None) => {}
+                // Who asked may be gone; so below.
+                (Action::Answer(Waiting::Client { answer, response }), _) => drop(answer.send(response)),
+                (Action::Answer(Waiting::Bringer(done)), _) => drop(done.send(())),
+                (Action::Unconfirmed(Waiting::Client { answer, .. }), _) => drop(answer.send(self.unconfirmed())),
+                (Action::Unconfirmed(Waiting::Bringer(_)), _) => {}
+            }
+        }
+        has_answered
+    }
+
+    /// The answer to a write that the broker did not confirm.
+    fn unconfirmed(&self) -> Response {
+        let cause = durability::broker_cause(self.link.as_ref().map(|link| link.blocked()));
+        unconfirmed(&self.attachment.name, &cause)
+    }
+
     pub(super) fn begin_attaching(&mut self) {
         let (broker, attachment) = (Arc::clone(&self.broker), self.attachment.clone());
         self.attaching = Some(Box::pin(async move {
@@ -56,61 +158,61 @@ impl Drive {
     }
 
     /// Takes in how an attempt ended.
-    pub(super) fn adopt(&mut self, Attempt { link, doubts_log }: Attempt) -> Result<(), End> {
+    fn adopt(&mut self, driver: &mut Driver<Native>, Attempt { link, doubts_log }: Attempt) -> Result<(), End> {
         self.attaching = None;
         if doubts_log {
-            self.driver.doubt_log();
+            driver.doubt_log();
         }
         match link {
             Ok(link) => {
                 self.counters.attached(link.backlog(), std::mem::take(&mut self.broke));
                 // One that was awake all the time has answered all the time.
-                let backlog = if self.driver.is_waking() { link.backlog() } else { 0 };
+                let backlog = if driver.is_waking() { link.backlog() } else { 0 };
                 self.link = Some(link);
                 self.unlinked = None;
-                self.driver.linked(backlog, self.clock.now());
-                self.act();
+                driver.linked(backlog, self.clock.now());
+                self.act(driver);
                 Ok(())
             }
-            Err(error) => self.note_unlinked(error),
+            Err(error) => self.note_unlinked(driver, error),
         }
     }
 
-    pub(super) fn hear(&mut self, event: LinkEvent) -> Result<(), End> {
+    fn hear(&mut self, driver: &mut Driver<Native>, event: LinkEvent) -> Result<(), End> {
         let now = self.clock.now();
         match event {
             LinkEvent::Settled(receipts) => {
-                self.driver.settled(receipts.into_iter().map(|receipt| (receipt.id, receipt.verdict.into())), now);
+                driver.settled(receipts.into_iter().map(|receipt| (receipt.id, receipt.verdict.into())), now);
             }
             LinkEvent::Delivered(deliveries) => {
-                if self.driver.takes_messages() {
+                if driver.takes_messages() {
                     self.counters.received(&deliveries);
                 }
                 for delivery in deliveries {
-                    self.driver.delivered(delivery.source, delivery.tag, delivery.body, now);
+                    driver.delivered(delivery.source, delivery.tag, delivery.body, now);
                 }
             }
             LinkEvent::Broken(error) => {
                 self.broke = true;
-                self.note_unlinked(error)?;
+                self.note_unlinked(driver, error)?;
             }
         }
         Ok(())
     }
 
-    fn note_unlinked(&mut self, error: BrokerError) -> Result<(), End> {
+    fn note_unlinked(&mut self, driver: &mut Driver<Native>, error: BrokerError) -> Result<(), End> {
         self.link = None;
         match error {
             BrokerError::TakenOver => return Err(End(Ended::Refused(error))),
             BrokerError::Unreachable(reason) | BrokerError::Refused(reason) => self.unlinked = Some(reason),
         }
-        self.driver.unlinked(self.chance.next_f64(), self.clock.now());
+        driver.unlinked(self.rng.next_f64(), self.clock.now());
         Ok(())
     }
 
     /// Looks whether the process was stopped for a while. The link is asked for a sign of life then; if it gives none,
     /// it says that it is broken.
-    pub(super) async fn notice_gap(&mut self) {
+    pub(super) async fn notice_gap(&mut self, driver: &mut Driver<Native>) {
         if let Some(gap) = self.watch.gap(self.clock.now()) {
             self.gaps.0 += 1;
             self.gaps.1 = self.gaps.1.max(u64::try_from(gap.as_millis()).unwrap_or(u64::MAX));
@@ -119,7 +221,7 @@ impl Drive {
             {
                 // What it delivered and was not acknowledged comes again.
                 (self.link, self.broke) = (None, true);
-                self.driver.unlinked(self.chance.next_f64(), self.clock.now());
+                driver.unlinked(self.rng.next_f64(), self.clock.now());
             }
         }
         self.expect(Duration::ZERO);

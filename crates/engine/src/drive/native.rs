@@ -10,7 +10,7 @@ use dayfly_driver::{Effects, FrameId, Host, Now, Receipt, Verdict};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::watches::Watched;
+use super::subscription::Watched;
 use crate::contract::{self, Frame, Request, Response};
 use crate::world::system_now;
 

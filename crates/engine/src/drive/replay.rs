@@ -4,13 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dayfly_driver::Backoff;
 use tokio::time::sleep;
 
-use super::Drive;
+use super::component::Component;
+use super::counters::Counters;
 use crate::broker::{BoxFuture, Broker, BrokerError, LogReader};
+use crate::world::Chance;
 
 /// A step of reading that is under way.
-pub(super) type Reading = BoxFuture<'static, Read>;
+type Reading = BoxFuture<'static, Read>;
 
 /// What a step brought.
 pub(super) enum Read {
@@ -24,7 +27,7 @@ const MESSAGE_BYTES: usize = 170;
 
 /// What has been read of the log.
 #[derive(Debug, Default)]
-pub(super) struct LogRead {
+struct LogRead {
     /// How many messages the broker had dropped before the first one.
     dropped: u64,
     bytes: u64,
@@ -49,46 +52,84 @@ async fn read(mut reader: Box<dyn LogReader>) -> Read {
     }
 }
 
-/// Waits for a step; forever, without one.
-pub(super) async fn next_read(reading: Option<&mut Reading>) -> Read {
-    match reading {
-        Some(reading) => reading.await,
-        None => std::future::pending().await,
-    }
+pub(super) struct Replay {
+    broker: Arc<dyn Broker>,
+    reading: Option<Reading>,
+    log_read: LogRead,
+    /// The log was cut to so many bytes, which is less than it is to hold.
+    log_cut_at: Option<u64>,
+    backoff: Backoff,
+    /// Before the log is read again.
+    pause: Duration,
+    rng: Chance,
+    counters: Counters,
 }
 
-impl Drive {
+impl Replay {
+    pub(super) fn new(broker: Arc<dyn Broker>, rng: Chance, counters: Counters) -> Self {
+        Self {
+            broker,
+            reading: None,
+            log_read: LogRead::default(),
+            log_cut_at: None,
+            backoff: Backoff::default(),
+            pause: Duration::ZERO,
+            rng,
+            counters,
+        }
+    }
+
+    pub(super) fn is_reading(&self) -> bool {
+        self.reading.is_some()
+    }
+
+    pub(super) fn cut_at(&self) -> Option<u64> {
+        self.log_cut_at
+    }
+
+    pub(super) fn stop(&mut self) {
+        self.reading = None;
+    }
+
+    /// Waits for the next step of reading. It is cancel safe.
+    pub(super) async fn next(&mut self) -> Read {
+        match &mut self.reading {
+            Some(reading) => reading.await,
+            None => std::future::pending().await,
+        }
+    }
+
     /// Begins to read from the oldest message: at once the first time, and after a pause where that led to nothing.
-    pub(super) fn read_log(&mut self) {
-        let pause = std::mem::take(&mut self.replay_pause);
+    pub(super) fn start(&mut self) {
+        let pause = std::mem::take(&mut self.pause);
         self.reading = Some(open(Arc::clone(&self.broker), pause));
     }
 
     /// Hands on what was read, and reads on. After an error it begins anew from the oldest message: replaying some
     /// twice does no harm, and leaving out some would.
-    pub(super) fn replay(&mut self, read_just_now: Read) {
+    pub(super) fn handle(&mut self, component: &mut Component, read_just_now: Read) {
         self.reading = None;
         match read_just_now {
             Read::Batch(reader, bodies) => {
-                self.replay_backoff.reset();
+                self.backoff.reset();
                 self.log_read.dropped = reader.dropped();
                 self.log_read.bytes += bodies.iter().map(|body| (body.len() + MESSAGE_BYTES) as u64).sum::<u64>();
                 self.counters.replayed(&bodies);
-                self.driver.log(bodies, false);
+                component.driver.log(bodies, false);
                 self.reading = Some(Box::pin(read(reader)));
             }
             // A log that there is not holds nothing.
             Read::End | Read::Failed(BrokerError::Refused(_)) => {
                 let LogRead { dropped, bytes } = std::mem::take(&mut self.log_read);
                 // The broker drops the oldest sixteenth of a log that is full, and no more.
-                self.log_cut_at = (dropped > 0 && bytes < self.options.config.log_bytes / 2).then_some(bytes);
-                self.replay_pause = self.replay_backoff.pause(self.chance.next_f64());
-                self.driver.log(Vec::new(), true);
+                self.log_cut_at = (dropped > 0 && bytes < component.options.config.log_bytes / 2).then_some(bytes);
+                self.pause = self.backoff.pause(self.rng.next_f64());
+                component.driver.log(Vec::new(), true);
             }
             Read::Failed(BrokerError::Unreachable(_) | BrokerError::TakenOver) => {
                 self.log_read = LogRead::default();
-                self.replay_pause = self.replay_backoff.pause(self.chance.next_f64());
-                self.read_log();
+                self.pause = self.backoff.pause(self.rng.next_f64());
+                self.start();
             }
         }
     }

@@ -5,81 +5,151 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dayfly_driver::Disclosure;
+use futures_util::future::OptionFuture;
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{Drive, End, not_stored};
+use super::End;
+use super::archived::{Archived, Step, Work};
+use super::component::{Component, PerEpoch};
+use super::responses::not_stored;
+use crate::archive::Objects;
 use crate::broker::BoxFuture;
 use crate::checkpoint::{Vault, VaultError};
 use crate::contract::{Part, Request, Response};
 use crate::lost::CallError;
+use crate::options::{LEAVE_PATIENCE, Lease};
+use crate::report::Report;
 
 /// Parts on their way into the vault, and the version that they make with what it has.
-pub(super) type Saving = BoxFuture<'static, (u64, Result<(), VaultError>)>;
-
-/// A save that has not begun.
-pub(super) type Work = BoxFuture<'static, Result<(), VaultError>>;
+type Saving = BoxFuture<'static, (u64, Result<(), VaultError>)>;
 
 /// The outcome of a save. The channel closes if the replica stops or drops its state before that.
 pub(super) type SaveOutcome = oneshot::Receiver<Result<(), VaultError>>;
 
 /// How often the component is called while stored state is loaded, so that it can tell its peers that it still is.
-pub(super) const LOADING_CALLS: Duration = Duration::from_millis(300);
+const LOADING_CALLS: Duration = Duration::from_millis(300);
 
-/// How storing fares.
-#[derive(Debug, Default)]
-pub(super) struct Storing {
-    /// What of the stored state could not be taken in.
-    pub(super) unread: Arc<[VaultError]>,
-    /// What became of the last attempt to store; none before the first.
-    pub(super) outcome: Option<Result<(), VaultError>>,
-    /// The `folding.generation` whose retired parts were given to the vault to remove.
+/// How long a freeze waits for the store, and how long if that failed the last time. The next request waits for the freeze.
+const FREEZE_PATIENCE: Duration = Duration::from_secs(5);
+const FAILING_PATIENCE: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Storage {
+    session: PerEpoch<StorageSession>,
+    saving: Option<Saving>,
+    /// The version of the state that the store has.
+    saved_version: u64,
+    /// The outcome of the last save. `None` before the first.
+    outcome: Option<Result<(), VaultError>>,
+    /// The `folding.generation` whose retired parts were removed from the store.
     generation: Option<u64>,
-    /// The component has been handed the stored state, and has not started anew since. Nothing is saved otherwise.
+    /// The stored parts that could not be loaded.
+    unread: Arc<[VaultError]>,
+    /// How often the store failed or had a corrupt part, and the last such error.
+    vault_errors: u64,
+    vault_error: Option<String>,
+    /// Whether the store had the whole state at the last freeze or shutdown.
+    stored_whole: bool,
+}
+
+/// The part of storage that is only valid while the replica keeps its state.
+#[derive(Default)]
+struct StorageSession {
+    /// Nothing is saved before the stored state has been loaded.
     is_loaded: bool,
-    /// Answers that wait for the next save.
+    /// The responses that wait for the next save.
     waiting: Vec<oneshot::Sender<Result<(), VaultError>>>,
+    /// `None` without an object store.
+    archived: Option<Archived>,
 }
 
-impl Storing {
-    /// Whether a client still waits for a save that has not begun.
-    pub(super) fn is_awaited(&self) -> bool {
-        self.waiting.iter().any(|waiting| !waiting.is_closed())
+pub(super) enum StorageEvent {
+    Saved((u64, Result<(), VaultError>)),
+    Archive(Step),
+}
+
+impl Storage {
+    pub(super) fn describe(&self, report: &mut Report) {
+        report.vault_errors = self.vault_errors;
+        report.vault_error.clone_from(&self.vault_error);
+        report.stored_whole = self.stored_whole;
+        report.unread = Arc::clone(&self.unread);
+        report.stored.clone_from(&self.outcome);
     }
-}
 
-/// Waits for the vault; forever, if it has nothing to do.
-pub(super) async fn saved(saving: Option<&mut Saving>) -> (u64, Result<(), VaultError>) {
-    match saving {
-        Some(saving) => saving.await,
-        None => std::future::pending().await,
+    pub(super) fn is_saving(&self) -> bool {
+        self.saving.is_some()
     }
-}
 
-impl Drive {
+    /// Makes the next save store everything, since a new instance has other version numbers.
+    pub(super) fn reset_version(&mut self) {
+        self.saved_version = 0;
+    }
+
+    /// Notes that a freeze or shutdown has begun, whose final save is still to come.
+    pub(super) fn begin_draining(&mut self) {
+        self.stored_whole = false;
+    }
+
+    /// Waits for a save, or for a step of tidying if `may_tidy`. It is cancel safe.
+    pub(super) async fn next(&mut self, epoch: u64, may_tidy: bool) -> StorageEvent {
+        let step = self.session.get(epoch).archived.as_mut().filter(|_| may_tidy).map(Archived::next);
+        tokio::select! {
+            Some(saved) = OptionFuture::from(self.saving.as_mut()) => StorageEvent::Saved(saved),
+            Some(step) = OptionFuture::from(step) => StorageEvent::Archive(step),
+            else => std::future::pending().await,
+        }
+    }
+
+    pub(super) fn handle(&mut self, component: &mut Component, event: StorageEvent) -> Result<(), End> {
+        match event {
+            StorageEvent::Saved(saved) => self.note_saved(component, saved),
+            StorageEvent::Archive(step) => self.step(component, step)?,
+        }
+        Ok(())
+    }
+
     /// Hands in stored state.
-    pub(super) async fn load(&mut self) -> Result<(), End> {
+    pub(super) async fn load(&mut self, component: &mut Component) -> Result<(), End> {
         // It is of the component's former life, and so is its version.
-        self.finish_saving().await;
+        self.finish_saving(component).await;
         // A component that started anew counts its versions anew.
         self.saved_version = 0;
-        match (self.options.objects.clone(), self.options.vault.clone()) {
-            (Some(objects), _) => self.load_archive(&objects).await?,
-            (None, Some(vault)) => self.load_vault(&*vault).await?,
+        match (component.options.objects.clone(), component.options.vault.clone()) {
+            (Some(objects), _) => self.load_archive(component, &objects).await?,
+            (None, Some(vault)) => self.load_vault(component, &*vault).await?,
             (None, None) => return Ok(()),
         }
-        self.storing.is_loaded = true;
+        self.session.get(component.epoch).is_loaded = true;
+        Ok(())
+    }
+
+    /// A replica that cannot read the object store stops, or it could take the database for new.
+    async fn load_archive(&mut self, component: &mut Component, objects: &Arc<dyn Objects>) -> Result<(), End> {
+        self.session.get(component.epoch).archived = None;
+        let unread = loop {
+            // The load starts over if the replica drops its state meanwhile.
+            let archived =
+                self.session.get(component.epoch).archived.get_or_insert_with(|| Archived::load(Arc::clone(objects)));
+            match timeout(LOADING_CALLS, archived.next()).await {
+                Ok(Step::Call(call)) => call(component, self.saved_version)?,
+                Ok(Step::Done(outcome)) => break archived.finish_load(component, outcome, &mut self.saved_version)?,
+                Err(_) => call_while_loading(component).await?,
+            }
+        };
+        self.note_unread(unread);
         Ok(())
     }
 
     /// A vault that fails or a part that is broken costs only what repair will bring.
-    async fn load_vault(&mut self, vault: &dyn Vault) -> Result<(), End> {
+    async fn load_vault(&mut self, component: &mut Component, vault: &dyn Vault) -> Result<(), End> {
         let mut loading = vault.load();
         let loaded = loop {
             match timeout(LOADING_CALLS, &mut loading).await {
                 Ok(loaded) => break loaded,
-                Err(_) => self.call_while_loading().await?,
+                Err(_) => call_while_loading(component).await?,
             }
         };
         let (parts, mut unread) = match loaded {
@@ -88,72 +158,58 @@ impl Drive {
         };
         let mut called = Instant::now();
         for part in &parts {
-            match self.instance.load(part) {
-                Ok(effects) => self.take(effects),
+            match component.instance.load(part) {
+                Ok(effects) => component.take(effects),
                 Err(CallError::Refused(reason)) => unread.push(vault.refused(part, &reason)),
                 Err(CallError::Lost(lost)) => return Err(lost.into()),
             }
             if called.elapsed() >= LOADING_CALLS {
-                self.call_while_loading().await?;
+                call_while_loading(component).await?;
                 called = Instant::now();
             }
         }
-        self.instance.check_cluster_keys()?;
+        component.instance.check_cluster_keys()?;
         self.note_unread(unread);
         if !parts.is_empty() {
             // A replica without this state may have begun the log anew meanwhile, and nothing at the broker would show that.
-            self.driver.doubt_log();
+            component.driver.doubt_log();
         }
         Ok(())
     }
 
-    pub(super) fn note_unread(&mut self, unread: Vec<VaultError>) {
+    fn note_unread(&mut self, unread: Vec<VaultError>) {
         unread.iter().for_each(|error| self.note_vault_error(error));
-        self.storing.unread = unread.into();
-    }
-
-    /// The component has started anew: its state contains neither what it had read nor the writes that wait.
-    pub(super) fn forget_stored(&mut self) {
-        self.storing.is_loaded = false;
-        self.storing.waiting.clear();
-        self.archived = None;
-    }
-
-    pub(super) async fn call_while_loading(&mut self) -> Result<(), End> {
-        let effects = self.instance.replay(&[], false)?;
-        self.take(effects);
-        // What it sends goes out meanwhile, also where all tasks share a thread.
-        yield_now().await;
-        Ok(())
+        self.unread = unread.into();
     }
 
     /// Begins to save what has changed, unless that is under way: what is still to be done before an end need not come
     /// first.
-    pub(super) fn save_ahead(&mut self) -> Result<(), End> {
-        if self.saving.is_none() { self.begin_saving() } else { Ok(()) }
+    pub(super) fn save_ahead(&mut self, component: &mut Component) -> Result<(), End> {
+        if self.saving.is_none() { self.begin_saving(component) } else { Ok(()) }
     }
 
     /// The same if answers wait for it. Writes that came during one save share the next.
-    pub(super) fn save_if_awaited(&mut self) -> Result<(), End> {
-        if self.storing.waiting.is_empty() { Ok(()) } else { self.save_ahead() }
+    pub(super) fn save_if_awaited(&mut self, component: &mut Component) -> Result<(), End> {
+        if self.session.get(component.epoch).waiting.is_empty() { Ok(()) } else { self.save_ahead(component) }
     }
 
     /// Requests a save of the present state. It costs no I/O if that state is stored already.
-    pub(super) fn request_save(&mut self) -> SaveOutcome {
+    pub(super) fn request_save(&mut self, component: &Component) -> SaveOutcome {
         let (waiting, outcome) = oneshot::channel();
-        self.storing.waiting.push(waiting);
+        self.session.get(component.epoch).waiting.push(waiting);
         outcome
     }
 
     /// Returns a channel that forwards a response to `client` once the present state is stored.
     pub(super) fn once_stored(
         &mut self,
+        component: &Component,
         client: oneshot::Sender<Response>,
         disclosure: Disclosure,
     ) -> oneshot::Sender<Response> {
-        let ((answer, answered), stored) = (oneshot::channel::<Response>(), self.request_save());
-        let until = Instant::now() + Duration::from_millis(self.options.confirm_ms);
-        let (name, objects) = (self.attachment.name.clone(), self.options.objects.clone());
+        let ((answer, answered), stored) = (oneshot::channel::<Response>(), self.request_save(component));
+        let until = Instant::now() + Duration::from_millis(component.options.confirm_ms);
+        let (name, objects) = (component.connection.name().to_owned(), component.options.objects.clone());
         tokio::spawn(async move {
             let Ok(response) = answered.await else { return };
             let error = |reason: &str| not_stored(&name, disclosure, reason);
@@ -174,22 +230,25 @@ impl Drive {
     }
 
     /// Begins to save what has changed.
-    fn begin_saving(&mut self) -> Result<(), End> {
-        if !self.storing.is_loaded {
-            self.driver.saved(true, self.clock.now());
+    fn begin_saving(&mut self, component: &mut Component) -> Result<(), End> {
+        if !self.session.get(component.epoch).is_loaded {
+            component.driver.saved(true, component.clock.now());
             return Ok(());
         }
-        let saved = self.instance.save(self.saved_version)?;
+        let saved = component.instance.save(self.saved_version)?;
         let version = saved.version;
-        let work = if self.archived.is_some() { self.append(saved)? } else { self.store_in_vault(saved.parts)? };
-        let waiting = std::mem::take(&mut self.storing.waiting);
+        let work = match &mut self.session.get(component.epoch).archived {
+            Some(archived) => archived.append(component, saved, self.saved_version)?,
+            None => self.store_in_vault(component, saved.parts)?,
+        };
+        let waiting = std::mem::take(&mut self.session.get(component.epoch).waiting);
         let answer = |outcome: Result<(), VaultError>| {
             waiting.into_iter().for_each(|waiting| drop(waiting.send(outcome.clone())));
             outcome
         };
         let Some(work) = work else {
             self.saved_version = version;
-            self.driver.saved(true, self.clock.now());
+            component.driver.saved(true, component.clock.now());
             drop(answer(Ok(())));
             return Ok(());
         };
@@ -203,11 +262,11 @@ impl Drive {
     }
 
     /// How the parts that have changed are stored, and retired ones removed after that; none if there is nothing to do.
-    fn store_in_vault(&mut self, parts: Vec<Part>) -> Result<Option<Work>, End> {
-        let Some(vault) = self.options.vault.clone() else { return Ok(None) };
-        let generation = self.instance.folding_generation()?;
-        let is_known = self.storing.generation.replace(generation) == Some(generation) && self.saved_version != 0;
-        let retired = if is_known { Vec::new() } else { self.instance.retired(&vault.keys())? };
+    fn store_in_vault(&mut self, component: &mut Component, parts: Vec<Part>) -> Result<Option<Work>, End> {
+        let Some(vault) = component.options.vault.clone() else { return Ok(None) };
+        let generation = component.instance.folding_generation()?;
+        let is_known = self.generation.replace(generation) == Some(generation) && self.saved_version != 0;
+        let retired = if is_known { Vec::new() } else { component.instance.retired(&vault.keys())? };
         if parts.is_empty() && retired.is_empty() {
             return Ok(None);
         }
@@ -218,26 +277,26 @@ impl Drive {
     }
 
     /// The vault has finished. What it could not store is given to it again the next time.
-    pub(super) fn note_saved(&mut self, (version, outcome): (u64, Result<(), VaultError>)) {
+    fn note_saved(&mut self, component: &mut Component, (version, outcome): (u64, Result<(), VaultError>)) {
         self.saving = None;
         match &outcome {
             Ok(()) => {
                 // Whoever mended the place may have emptied it: then everything is given once more.
-                let recovered = self.options.vault.is_some() && matches!(self.storing.outcome, Some(Err(_)));
+                let recovered = component.options.vault.is_some() && matches!(self.outcome, Some(Err(_)));
                 self.saved_version = if recovered { 0 } else { version };
             }
             Err(error) => {
-                self.storing.generation = None;
+                self.generation = None;
                 self.note_vault_error(error);
             }
         }
-        self.driver.saved(outcome.is_ok(), self.clock.now());
-        self.storing.outcome = Some(outcome);
+        component.driver.saved(outcome.is_ok(), component.clock.now());
+        self.outcome = Some(outcome);
     }
 
     /// Adds to the component's answer about its status what only its host knows: why its state is not stored.
     pub(super) fn complete_status(&self, request: &Request, response: &mut Response) {
-        let Some(Err(reason)) = &self.storing.outcome else { return };
+        let Some(Err(reason)) = &self.outcome else { return };
         if request.path == "/v1/status"
             && response.status == 200
             && response.body.pop_if(|last| *last == b'}').is_some()
@@ -247,33 +306,107 @@ impl Drive {
         }
     }
 
-    pub(super) fn note_vault_error(&mut self, error: &VaultError) {
+    fn note_vault_error(&mut self, error: &VaultError) {
         self.vault_errors += 1;
         self.vault_error = Some(error.0.clone());
     }
 
     /// Saves all that has changed, waits for it, and notes whether the vault has it.
-    pub(super) async fn save(&mut self) -> Result<(), End> {
-        match self.options.objects.clone() {
-            Some(objects) => self.save_archive(&objects).await,
-            None => self.save_to_the_end().await,
+    pub(super) async fn save(&mut self, component: &mut Component) -> Result<(), End> {
+        match component.options.objects.clone() {
+            Some(objects) => self.save_archive(component, &objects).await,
+            None => self.save_to_the_end(component).await,
         }
     }
 
-    /// The same, however long it takes. It may be cancelled.
-    pub(super) async fn save_to_the_end(&mut self) -> Result<(), End> {
-        self.stored_whole = false;
-        self.finish_saving().await;
-        self.begin_saving()?;
-        self.finish_saving().await;
-        self.stored_whole = self.storing.is_loaded && self.storing.outcome == Some(Ok(()));
+    /// Saves and tidies before a freeze or an end, for a bounded time. What is not done by then goes on after the thaw.
+    async fn save_archive(&mut self, component: &mut Component, objects: &Arc<dyn Objects>) -> Result<(), End> {
+        // A host suspends a standing replica only to shut down and keep the inbox.
+        let is_shutdown = component.driver.is_leaving() || matches!(component.options.lease, Lease::Standing { .. });
+        let patience = match &self.outcome {
+            _ if is_shutdown => LEAVE_PATIENCE,
+            // A frozen replica would not begin the save that these clients wait for.
+            _ if self.session.get(component.epoch).waiting.iter().any(|waiting| !waiting.is_closed()) => {
+                Duration::from_millis(component.options.confirm_ms)
+            }
+            Some(Err(_)) => FAILING_PATIENCE,
+            Some(Ok(())) | None => FREEZE_PATIENCE,
+        };
+        let until = Instant::now() + patience;
+        let Ok(saved) = timeout_at(until, self.save_to_the_end(component)).await else {
+            let timed_out = || VaultError(format!("{objects} cannot be written: no answer in time"));
+            let error = objects.outage().unwrap_or_else(timed_out);
+            self.note_vault_error(&error);
+            self.outcome = Some(Err(error));
+            return Ok(());
+        };
+        saved?;
+        self.session.get(component.epoch).archived.iter_mut().for_each(|archived| archived.want_tidying(is_shutdown));
+        if !is_shutdown && objects.outage().is_some() {
+            // Nothing is lost by tidying later, and the next request waits for this freeze.
+            return Ok(());
+        }
+        loop {
+            self.tidy_if_due(component)?;
+            let Some(archived) = self.session.get(component.epoch).archived.as_mut().filter(|it| it.is_busy()) else {
+                return Ok(());
+            };
+            let Ok(step) = timeout_at(until, archived.next()).await else { return Ok(()) };
+            self.step(component, step)?;
+        }
+    }
+
+    /// Begins the periodic save, which tidying follows.
+    pub(super) fn save_periodically(&mut self, component: &mut Component) -> Result<(), End> {
+        self.session.get(component.epoch).archived.iter_mut().for_each(|archived| archived.want_tidying(false));
+        self.save_ahead(component)
+    }
+
+    /// Begins to tidy the object store if that is due and the last save has succeeded.
+    pub(super) fn tidy_if_due(&mut self, component: &mut Component) -> Result<(), End> {
+        let is_saved = self.saving.is_none() && !matches!(self.outcome, Some(Err(_)));
+        self.session
+            .get(component.epoch)
+            .archived
+            .as_mut()
+            .filter(|_| is_saved)
+            .map_or(Ok(()), |archived| archived.tidy_if_due(component))
+    }
+
+    fn step(&mut self, component: &mut Component, step: Step) -> Result<(), End> {
+        let Some(archived) = &mut self.session.get(component.epoch).archived else { return Ok(()) };
+        let problems = match step {
+            Step::Call(call) => return call(component, self.saved_version),
+            Step::Done(outcome) => archived.finish_tidying(outcome),
+        };
+        if *self.unread != *problems {
+            self.note_unread(problems);
+        }
         Ok(())
     }
 
-    async fn finish_saving(&mut self) {
-        if self.saving.is_some() {
-            let outcome = saved(self.saving.as_mut()).await;
-            self.note_saved(outcome);
+    /// Saves all changes, however long it takes. It may be cancelled.
+    async fn save_to_the_end(&mut self, component: &mut Component) -> Result<(), End> {
+        self.stored_whole = false;
+        self.finish_saving(component).await;
+        self.begin_saving(component)?;
+        self.finish_saving(component).await;
+        self.stored_whole = self.session.get(component.epoch).is_loaded && self.outcome == Some(Ok(()));
+        Ok(())
+    }
+
+    async fn finish_saving(&mut self, component: &mut Component) {
+        if let Some(saving) = &mut self.saving {
+            let outcome = saving.await;
+            self.note_saved(component, outcome);
         }
     }
+}
+
+async fn call_while_loading(component: &mut Component) -> Result<(), End> {
+    let effects = component.instance.replay(&[], false)?;
+    component.take(effects);
+    // What it sends goes out meanwhile, also where all tasks share a thread.
+    yield_now().await;
+    Ok(())
 }

@@ -5,8 +5,11 @@ use std::sync::Arc;
 use dayfly_host::http::wait::tag_of;
 use tokio::sync::{mpsc, watch};
 
-use super::ReadId;
 use crate::contract::Response;
+
+/// Identifies a read. It is never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ReadId(pub(super) u64);
 
 /// The responses to a read, as they change.
 #[derive(Debug)]

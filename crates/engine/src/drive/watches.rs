@@ -2,7 +2,6 @@
 //!
 //! A turn of the event loop visits only the reads that have changed, so idle watches cost nothing.
 
-mod channel;
 mod schedule;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,11 +13,12 @@ use tokio::sync::mpsc;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::time::Instant;
 
-use self::channel::Publisher;
-pub use self::channel::Watched;
 use self::schedule::Schedule;
-use super::stored::SaveOutcome;
-use super::{Drive, End, not_stored, nothing};
+use super::End;
+use super::component::Component;
+use super::responses::not_stored;
+use super::stored::{SaveOutcome, Storage};
+use super::subscription::{Publisher, ReadId, Watched};
 use crate::checkpoint::VaultError;
 use crate::contract::{Request, Response};
 use crate::instance::Instance;
@@ -33,10 +33,6 @@ const PACE: Duration = Duration::from_micros(30);
 /// How long a read waits before it is evaluated again, after its response could not be stored.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const SESSION_HEADER: &str = "dayfly-after";
-
-/// Identifies a read. It is never reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct ReadId(u64);
 
 struct Read {
     request: Request,
@@ -80,6 +76,8 @@ pub(super) struct Watches {
     /// Gets a message for each [`Watched`] that is dropped. Created for the first of them.
     unsubscribed: Option<(mpsc::UnboundedSender<ReadId>, mpsc::UnboundedReceiver<ReadId>)>,
     checked_at: Instant,
+    /// The epoch in which session tokens were checked.
+    epoch: u64,
 }
 
 impl Watches {
@@ -94,6 +92,7 @@ impl Watches {
             unused: BTreeSet::new(),
             unsubscribed: None,
             checked_at: Instant::now(),
+            epoch: 0,
         }
     }
 
@@ -103,8 +102,10 @@ impl Watches {
     }
 
     /// Closes the subscriptions whose session tokens were checked against a state that is gone.
-    pub(super) fn reset_sessions(&mut self) {
-        self.select(|read| read.key.omits_token).into_iter().for_each(|id| self.remove(id));
+    fn reset_sessions(&mut self, epoch: u64) {
+        if std::mem::replace(&mut self.epoch, epoch) != epoch {
+            self.select(|read| read.key.omits_token).into_iter().for_each(|id| self.remove(id));
+        }
     }
 
     /// Publishes the held responses whose saves have succeeded, and errors for those that failed.
@@ -127,7 +128,7 @@ impl Watches {
         }
     }
 
-    /// When the event loop must next call [`Drive::notify_watchers`].
+    /// When the event loop must next call [`Self::notify`].
     pub(super) fn due(&self) -> Option<Instant> {
         let check = (!self.reads.is_empty()).then_some(self.checked_at + CHECK_EVERY);
         self.schedule.due().into_iter().chain(check).min()
@@ -184,7 +185,8 @@ impl Watches {
     }
 
     /// Frees the reads without subscribers, and schedules those that have changed.
-    fn update(&mut self, instance: &mut Instance) -> Result<(), Lost> {
+    fn update(&mut self, Component { instance, epoch, .. }: &mut Component) -> Result<(), Lost> {
+        self.reset_sessions(*epoch);
         while let Some(id) = self.unsubscribed.as_mut().and_then(|(_, receiver)| receiver.try_recv().ok()) {
             match self.reads.get_mut(&id) {
                 Some(read) if read.subscribers > 1 => read.subscribers -= 1,
@@ -227,66 +229,52 @@ impl Watches {
     fn select(&self, is_wanted: impl Fn(&Read) -> bool) -> Vec<ReadId> {
         self.reads.iter().filter(|(_, read)| is_wanted(read)).map(|(id, _)| *id).collect()
     }
-}
 
-impl Drive {
     /// Subscribes one more client to a read.
-    pub(super) fn watch(&mut self, request: Request) -> Result<Watched, End> {
-        let key = self.sharing_key(&request)?;
-        self.watches.update(&mut self.instance)?;
-        if let Some(id) = self.watches.by_key.get(&key) {
-            return Ok(self.watches.subscribe(*id));
+    pub(super) fn watch(
+        &mut self,
+        component: &mut Component,
+        storage: &mut Storage,
+        request: Request,
+    ) -> Result<Watched, End> {
+        let key = sharing_key(component, &request)?;
+        self.update(component)?;
+        if let Some(id) = self.by_key.get(&key) {
+            return Ok(self.subscribe(*id));
         }
         // Registered before the evaluation, so that no change is missed in between.
-        let watch = self.instance.watch(&request)?;
-        let id = self.watches.insert(key, request, watch);
-        let watched = self.watches.subscribe(id);
-        self.evaluate(id)?;
+        let watch = component.instance.watch(&request)?;
+        let id = self.insert(key, request, watch);
+        let watched = self.subscribe(id);
+        self.evaluate(component, storage, id)?;
         Ok(watched)
     }
 
     /// Evaluates the reads that have changed, as far as their time budget allows.
-    pub(super) fn notify_watchers(&mut self) -> Result<(), End> {
-        self.watches.update(&mut self.instance)?;
-        if self.watches.reads.is_empty() {
+    pub(super) fn notify(&mut self, component: &mut Component, storage: &mut Storage) -> Result<(), End> {
+        self.update(component)?;
+        if self.reads.is_empty() {
             return Ok(());
         }
         let now = Instant::now();
-        while let Some(id) = self.watches.schedule.pop(now) {
+        while let Some(id) = self.schedule.pop(now) {
             let began = Instant::now();
-            let cost = self.evaluate(id)?;
-            self.watches.schedule.charge(began, cost);
+            let cost = self.evaluate(component, storage, id)?;
+            self.schedule.charge(began, cost);
         }
         Ok(())
     }
 
-    /// Every client has its own session token, but events do not depend on one that is satisfied.
-    /// Other responses do, since they extend the token.
-    fn sharing_key(&mut self, request: &Request) -> Result<SharingKey, End> {
-        let Request { method, path, query, headers, body } = request;
-        let (tokens, others): (Vec<_>, Vec<_>) = headers.iter().cloned().partition(|(name, _)| name == SESSION_HEADER);
-        let is_stream = Waits::of(method, headers.iter().map(|(name, value)| (&**name, &**value))).stream;
-        let omits_token = is_stream && !tokens.is_empty() && self.is_satisfied(tokens)?;
-        let headers = if omits_token { &others } else { headers };
-        Ok(SharingKey { request: format!("{method} {path}?{query} {headers:?} {body:?}"), omits_token })
-    }
-
-    /// Whether a cheap read with these session headers is served.
-    fn is_satisfied(&mut self, headers: Vec<(String, String)>) -> Result<bool, End> {
-        let (method, path) = ("GET".to_owned(), "/v1/data/ewflag/any".to_owned());
-        let response = self.query(&Request { method, path, query: String::new(), headers, body: Vec::new() })?;
-        Ok(matches!(response.status, 200 | 404))
-    }
-
     /// Evaluates a read, and returns how long that took. A changed response is published, or held
     /// until it is stored.
-    fn evaluate(&mut self, id: ReadId) -> Result<Duration, End> {
-        let request = self.watches.reads[&id].request.clone();
+    fn evaluate(&mut self, component: &mut Component, storage: &mut Storage, id: ReadId) -> Result<Duration, End> {
+        let request = self.reads[&id].request.clone();
         let began = Instant::now();
-        let response = self.query(&request)?;
-        let (cost, must_store) = (began.elapsed(), self.disclosure(&request, &response).is_some());
+        let response = component.query(&request)?;
+        let (cost, must_store) = (began.elapsed(), component.disclosure(&request, &response).is_some());
         // The call may have reset the replica.
-        let Some(read) = self.watches.reads.get_mut(&id) else { return Ok(cost) };
+        self.reset_sessions(component.epoch);
+        let Some(read) = self.reads.get_mut(&id) else { return Ok(cost) };
         read.evaluations += 1;
         (read.is_stale, read.cost, read.not_before) = (false, cost, began);
         if read.publisher.has_published(&response) {
@@ -295,18 +283,29 @@ impl Drive {
         }
         read.not_before += PACE * read.subscribers;
         if must_store {
-            let stored = self.request_save();
-            self.watches.held.insert(id, Held { response, stored });
+            let stored = storage.request_save(component);
+            self.held.insert(id, Held { response, stored });
         } else {
             read.publisher.publish(read.evaluations, response);
         }
         Ok(cost)
     }
+}
 
-    fn query(&mut self, request: &Request) -> Result<Response, End> {
-        let mut response = self.instance.invoke(request)?;
-        let effects = std::mem::replace(&mut response.effects, nothing());
-        self.take(effects);
-        Ok(response)
-    }
+/// Every client has its own session token, but events do not depend on one that is satisfied.
+/// Other responses do, since they extend the token.
+fn sharing_key(component: &mut Component, request: &Request) -> Result<SharingKey, End> {
+    let Request { method, path, query, headers, body } = request;
+    let (tokens, others): (Vec<_>, Vec<_>) = headers.iter().cloned().partition(|(name, _)| name == SESSION_HEADER);
+    let is_stream = Waits::of(method, headers.iter().map(|(name, value)| (&**name, &**value))).stream;
+    let omits_token = is_stream && !tokens.is_empty() && is_satisfied(component, tokens)?;
+    let headers = if omits_token { &others } else { headers };
+    Ok(SharingKey { request: format!("{method} {path}?{query} {headers:?} {body:?}"), omits_token })
+}
+
+/// Whether a cheap read with these session headers is served.
+fn is_satisfied(component: &mut Component, headers: Vec<(String, String)>) -> Result<bool, End> {
+    let (method, path) = ("GET".to_owned(), "/v1/data/ewflag/any".to_owned());
+    let response = component.query(&Request { method, path, query: String::new(), headers, body: Vec::new() })?;
+    Ok(matches!(response.status, 200 | 404))
 }

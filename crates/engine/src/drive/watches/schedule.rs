@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::ReadId;
+use crate::drive::subscription::ReadId;
 
 /// A read that took longer than this to evaluate is costly.
 const COSTLY: Duration = Duration::from_millis(2);

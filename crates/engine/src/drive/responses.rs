@@ -1,0 +1,52 @@
+//! The error responses that the host makes itself.
+
+use dayfly_driver::Disclosure;
+use dayfly_host::http::durability;
+
+use crate::contract::{Effects, Response};
+
+/// The answer to a write that is not as safe as was asked for.
+pub(super) fn unconfirmed(replica: &str, cause: &str) -> Response {
+    let message = durability::unconfirmed(cause);
+    unavailable(replica, "unconfirmed", &message)
+}
+
+/// The error that replaces a response whose state could not be stored.
+pub(super) fn not_stored(replica: &str, disclosure: Disclosure, reason: &str) -> Response {
+    match disclosure {
+        Disclosure::Acknowledgement => unconfirmed(replica, &durability::store_cause(reason)),
+        Disclosure::Observation => {
+            let message = durability::unstored_read(reason);
+            let mut response = unavailable(replica, "no_replica", &message);
+            response.headers.push(("retry-after".to_owned(), "1".to_owned()));
+            response
+        }
+    }
+}
+
+/// A 503 response in the format of the HTTP API.
+fn unavailable(replica: &str, code: &str, message: &str) -> Response {
+    let body = dayfly_host::http::error_body(code, message);
+    Response {
+        status: 503,
+        headers: vec![
+            ("content-type".to_owned(), "application/json".to_owned()),
+            ("dayfly-replica".to_owned(), replica.to_owned()),
+        ],
+        body: body.to_string().into_bytes(),
+        after: None,
+        effects: nothing(),
+    }
+}
+
+pub(super) fn nothing() -> Effects {
+    Effects {
+        frames: Vec::new(),
+        next_tick: None,
+        serve_anyone: false,
+        quiet: false,
+        started_anew: false,
+        replay: false,
+        done_with: 0,
+    }
+}
