@@ -8,6 +8,7 @@
 mod answer;
 mod calling;
 mod clock;
+mod connection;
 mod drive;
 mod host;
 mod invoking;
@@ -15,7 +16,9 @@ mod journal;
 mod life;
 mod linger;
 mod link;
+mod log;
 mod pages;
+mod policy;
 mod socket;
 mod tls;
 mod values;

@@ -1,9 +1,13 @@
 //! Answers that the replica did not make.
 
+use dayfly_driver::Disclosure;
+use dayfly_host::http::durability;
 use spin_sdk::http::{FullBody, HeaderValue, IntoResponse, StatusCode};
 use spin_sdk::wasip3::http::types::{ErrorCode, Response};
 
+use super::bindings::dayfly::replica::access;
 use super::bindings::dayfly::replica::api;
+use super::log::tell;
 
 /// An answer: the replica's, or one in its form.
 pub struct Answer {
@@ -44,5 +48,32 @@ impl IntoResponse for Answer {
             response.headers_mut().append(name, value);
         }
         response.into_response()
+    }
+}
+
+/// The answer to a request that has applied nothing. The reason is logged.
+pub fn no_replica(reason: &str) -> Answer {
+    tell(reason);
+    let text = format!("{reason}; nothing was applied: send it again");
+    refusal(503, "no_replica", &text).with("retry-after", "1")
+}
+
+/// Refuses to go on while a key for the stored state or the log is missing.
+pub fn check_cluster_keys() -> Result<(), Answer> {
+    access::needs_resealing().map(drop).map_err(|reason| no_replica(&reason))
+}
+
+/// The response to a write that is applied, but less durable than `confirm` demands.
+pub fn unconfirmed(cause: &str) -> Answer {
+    refusal(503, "unconfirmed", &durability::unconfirmed(cause))
+}
+
+/// The error that replaces a response whose state could not be stored.
+pub fn not_stored(disclosure: Disclosure, reason: &str) -> Answer {
+    match disclosure {
+        Disclosure::Acknowledgement => unconfirmed(&durability::store_cause(reason)),
+        Disclosure::Observation => {
+            refusal(503, "no_replica", &durability::unstored_read(reason)).with("retry-after", "1")
+        }
     }
 }

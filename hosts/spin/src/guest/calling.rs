@@ -12,7 +12,7 @@ use spin_sdk::wit_bindgen::spawn;
 use super::bindings::dayfly::replica::calls::{self, Call, Reply};
 use super::clock::{now_ms, within};
 use super::host::Host;
-use super::life::tell;
+use super::log::tell;
 use crate::settings::Settings;
 
 /// How long a call may take, in milliseconds.

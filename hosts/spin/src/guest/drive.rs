@@ -1,62 +1,22 @@
 //! Carries out what `dayfly-driver` asks for.
 
-use std::convert::Infallible;
 use std::rc::Rc;
-use std::time::Duration;
 
 use dayfly_amqp::Route;
-use dayfly_driver::{Action, Driver, FrameId, Lease, Policy, Task};
+use dayfly_driver::{Action, Task};
 use spin_sdk::wit_bindgen::spawn;
 
 use super::bindings::dayfly::replica::outbox::{self, Receipt, Verdict};
-use super::bindings::dayfly::replica::types::{self, Effects, Frame};
+use super::bindings::dayfly::replica::types::{self, Effects};
 use super::bindings::dayfly::replica::{checkpoint, inbox, leases, lifecycle, log_check};
 use super::clock::{now, now_ms, pause, random};
 use super::host::{Host, State};
-use super::invoking::Parked;
-use super::life::tell;
+use super::log::tell;
+use super::policy::{END, Guest};
 use dayfly_amqp::session;
 
-/// For how long a replica says that it is awake, in milliseconds. It takes that back when it ends in good order.
-pub const LEASE_MS: u64 = 10_000;
-/// How long the end waits for frames without writes to be settled, and then for the end of the connection.
-const END: Duration = Duration::from_millis(500);
-/// How often state is stored in a long awake period.
-const SAVE_EVERY: Duration = Duration::from_secs(10);
 /// No wait for a time is longer, in milliseconds.
 const WAIT_MAX_MS: u64 = 50;
-
-/// A host within a guest. Requests are answered by tasks of their own, so the driver has only those that wait for leases.
-pub struct Guest;
-
-impl dayfly_driver::Host for Guest {
-    type Frame = Frame;
-    type Body = Vec<u8>;
-    type Request = Rc<Parked>;
-    type Answer = Infallible;
-
-    fn frame_id(frame: &Frame) -> FrameId {
-        frame.id
-    }
-
-    fn body_bytes(body: &Vec<u8>) -> usize {
-        body.len()
-    }
-}
-
-/// A driver for a replica that is about to start.
-pub fn driver() -> Driver<Guest> {
-    let policy = Policy {
-        lease: Lease::Standing { lease_ms: LEASE_MS },
-        confirm: Duration::ZERO,
-        settle: END,
-        prompt: false,
-        save_every: SAVE_EVERY,
-        log_over_link: true,
-        is_model: false,
-    };
-    Driver::new(policy, now())
-}
 
 /// The effects of nothing.
 pub fn nothing() -> Effects {
@@ -82,7 +42,7 @@ impl Host {
         }
         if started_anew {
             state.awaits_reload = true;
-            state.backlog.fail("the replica dropped its state after a long freeze".to_owned());
+            state.fail_storing("the replica dropped its state after a long freeze".to_owned());
         }
         frames.iter().for_each(|frame| state.writes.note_frame(frame.id));
         let effects =

@@ -5,16 +5,15 @@ use std::rc::Rc;
 
 use dayfly_amqp::{Names, Refusal};
 use dayfly_driver::{Disclosure, Driver};
-use dayfly_host::storage::Shelf;
+use dayfly_host::storage::{Backlog, Shelf};
 
-use super::answer::{Answer, refusal};
+use super::answer::{Answer, check_cluster_keys, no_replica, not_stored, unconfirmed};
 use super::bindings::dayfly::replica::outbox::Verdict;
 use super::bindings::dayfly::replica::{api, bursts};
 use super::clock::{now_ms, pause};
-use super::drive::{Guest, driver};
-use super::journal::Backlog;
-use super::life::{check_cluster_keys, no_replica};
-use super::link::BrokerConnection;
+use super::connection::BrokerConnection;
+use super::log::tell;
+use super::policy::{Guest, driver};
 use super::values::SpinValues;
 use super::writes::{Write, Writes};
 use crate::settings::{Confirm, Settings};
@@ -65,6 +64,10 @@ pub struct State {
     pub filled_ms: Option<u64>,
     pub writes: Writes,
     pub backlog: Backlog,
+    /// Only one task stores at a time, or a later delta could outlive an earlier one.
+    pub is_storing: bool,
+    /// How often storing has failed, and the last reason.
+    pub store_failures: (u64, String),
     /// The component has dropped its state after a long freeze and has not reloaded it yet.
     pub awaits_reload: bool,
     pub link: Option<BrokerConnection>,
@@ -99,6 +102,8 @@ impl Default for State {
             filled_ms: None,
             writes: Writes::default(),
             backlog: Backlog::default(),
+            is_storing: false,
+            store_failures: Default::default(),
             awaits_reload: false,
             link: None,
             is_connecting: false,
@@ -113,6 +118,14 @@ impl Default for State {
 }
 
 impl State {
+    /// Fails all tasks that wait for the store. The changes are retried later.
+    pub fn fail_storing(&mut self, reason: String) {
+        if reason != self.store_failures.1 {
+            tell(&reason);
+        }
+        self.store_failures = (self.store_failures.0 + 1, reason);
+    }
+
     /// The replica is awake, and answers.
     pub fn is_ready(&self) -> bool {
         self.driver.is_awake() && !self.driver.is_waking() && !self.is_on_errand
@@ -211,31 +224,9 @@ impl Host {
                 Some(Verdict::Confirmed) => return Ok(()),
                 None if now_ms() < until_ms => pause(1).await,
                 None | Some(Verdict::Failed | Verdict::Unroutable) => {
-                    let text = format!(
-                        "{}; it is applied here and will be sent again: do not repeat it unless it may count twice",
-                        self.unconfirmed()
-                    );
-                    return Err(refusal(503, "unconfirmed", &text));
+                    return Err(unconfirmed(&self.unconfirmed()));
                 }
             }
-        }
-    }
-}
-
-/// The error that replaces a response whose state could not be stored.
-fn not_stored(disclosure: Disclosure, reason: &str) -> Answer {
-    match disclosure {
-        Disclosure::Acknowledgement => {
-            let text = format!(
-                "the write is applied here but not stored: {reason}; do not repeat it unless it may count twice"
-            );
-            refusal(503, "unconfirmed", &text)
-        }
-        Disclosure::Observation => {
-            let text = format!(
-                "the response depends on writes that are not stored: {reason}; nothing was applied: send it again"
-            );
-            refusal(503, "no_replica", &text).with("retry-after", "1")
         }
     }
 }

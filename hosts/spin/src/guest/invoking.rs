@@ -9,16 +9,7 @@ use super::bindings::dayfly::replica::api;
 use super::clock::now;
 use super::drive::nothing;
 use super::host::Host;
-use super::writes::Write;
-
-/// The component's answer, with the frame of its write if it has one.
-pub type Invoked = (api::Response, Option<Rc<Write>>);
-
-/// A parked request, which its task and the driver share. If only one of them has it, the other has given it up.
-pub struct Parked {
-    request: RefCell<api::Request>,
-    answer: Cell<Option<Invoked>>,
-}
+use super::policy::{Invoked, Parked};
 
 impl Host {
     /// Has the component answer. None: the request was dropped while it waited for a lease, and has applied nothing.

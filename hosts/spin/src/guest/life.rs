@@ -7,18 +7,17 @@ use std::time::Duration;
 
 use dayfly_amqp::{Names, Refusal, Secret};
 use dayfly_driver::Watch;
-use dayfly_host::storage::{Loaded, Part, Saved, Shelf};
-use spin_sdk::wasip3::cli::stderr::write_via_stream;
-use spin_sdk::wasip3::wit_stream;
+use dayfly_host::storage::{Loaded, Saved, Shelf};
 use spin_sdk::wit_bindgen::spawn;
 
-use super::answer::{Answer, refusal};
+use super::answer::{Answer, check_cluster_keys, no_replica};
 use super::bindings::dayfly::replica::lifecycle::{self, Config};
 use super::bindings::dayfly::replica::{access, calls, checkpoint, folding, idempotency, journal};
 use super::clock::{now, now_ms, pause, random};
-use super::drive::driver;
 use super::host::{Host, Replica, State};
-use super::values::SpinValues;
+use super::log::tell;
+use super::policy::driver;
+use super::values::{SpinValues, shelved};
 use crate::settings::Settings;
 use dayfly_amqp::session::Address;
 
@@ -31,31 +30,6 @@ const SKEW_MS: u64 = 2_000;
 const SEND_MAX: Duration = Duration::from_secs(5);
 /// For how much longer triggers keep an instance without requests awake at most, in milliseconds: a call, and one repetition.
 const TRIGGERS_MAX_MS: u64 = 30_000;
-
-/// Writes a line to the standard error of the application, for whoever runs it.
-pub fn tell(line: &str) {
-    let line = format!("dayfly: {line}\n").into_bytes();
-    spawn(async move {
-        let (mut writer, reader) = wit_stream::new();
-        let written = write_via_stream(reader);
-        writer.write_all(line).await;
-        drop(writer);
-        // There is nobody to tell that it cannot be told.
-        let _ = written.await;
-    });
-}
-
-/// The answer to a request that has applied nothing. The reason is logged.
-pub fn no_replica(reason: &str) -> Answer {
-    tell(reason);
-    let text = format!("{reason}; nothing was applied: send it again");
-    refusal(503, "no_replica", &text).with("retry-after", "1")
-}
-
-/// Refuses to go on while a key for the stored state or the log is missing.
-pub fn check_cluster_keys() -> Result<(), Answer> {
-    access::needs_resealing().map(drop).map_err(|reason| no_replica(&reason))
-}
 
 impl Host {
     /// The settings, whose keys the component has then.
@@ -275,11 +249,6 @@ impl Host {
         self.state.borrow_mut().has_heard |= bundled.is_err();
         bundled.map(drop)
     }
-}
-
-/// Converts the component's parts to those of the store.
-pub fn shelved(parts: Vec<checkpoint::Part>) -> Vec<Part> {
-    parts.into_iter().map(|checkpoint::Part { key, chunk }| Part { key, chunk }).collect()
 }
 
 /// What the variables say.

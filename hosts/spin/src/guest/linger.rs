@@ -12,8 +12,8 @@ use spin_sdk::wit_bindgen::spawn;
 use super::answer::{Answer, refusal};
 use super::bindings::dayfly::replica::api;
 use super::clock::{now, now_ms, pause};
-use super::drive::LEASE_MS;
 use super::host::{Busy, Host};
+use super::policy::LEASE_MS;
 
 /// The longest time.
 const SECONDS_MAX: f64 = 3_600.0;

@@ -3,12 +3,14 @@
 use std::rc::Rc;
 
 use dayfly_amqp::{Birth, Bounds, Refusal};
+use dayfly_host::http::durability;
 use spin_sdk::wit_bindgen::{StreamResult, StreamWriter, spawn};
 
 use super::HOST;
 use super::clock::{chance, now, now_ms, pause, random, within};
+use super::connection::BrokerConnection;
 use super::host::{Host, State};
-use super::life::tell;
+use super::log::tell;
 use super::socket::{self, Reader};
 use super::tls::Tls;
 use dayfly_amqp::session::{Delivery, Opening, Session, SessionEvent};
@@ -22,41 +24,6 @@ const READ_BYTES: usize = 64 << 10;
 const INBOX_MS: u64 = 60_000;
 /// How often each side shows that it lives, in seconds.
 const HEARTBEAT_S: u16 = 20;
-
-/// A connection to the broker.
-pub struct BrokerConnection {
-    number: u64,
-    pub session: Session,
-    tls: Option<Tls>,
-    /// None while a task writes.
-    writer: Option<StreamWriter<u8>>,
-    pub is_ready: bool,
-    /// How many replicas served the queue `anyone` when it was made.
-    pub servers: u32,
-}
-
-impl BrokerConnection {
-    /// Hands the session what the socket brought.
-    fn take_in(&mut self, bytes: &[u8]) -> Result<(), String> {
-        match &mut self.tls {
-            Some(tls) => self.session.take_in(&tls.exchange(bytes, &[])?, now_ms()),
-            None => self.session.take_in(bytes, now_ms()),
-        }
-        Ok(())
-    }
-
-    /// What is to be written to the socket.
-    fn outgoing(&mut self) -> Vec<u8> {
-        let plain = self.session.outgoing();
-        let Some(tls) = &mut self.tls else { return plain };
-        if !plain.is_empty()
-            && let Err(reason) = tls.exchange(&[], &plain)
-        {
-            self.session.socket_ended(&reason);
-        }
-        std::mem::take(&mut tls.outgoing)
-    }
-}
 
 impl Host {
     /// Connects, unless there is a link, or another task is about to make one: then that is waited for.
@@ -171,11 +138,7 @@ impl Host {
     /// What a client is told of a write that the broker did not confirm.
     pub fn unconfirmed(&self) -> String {
         let state = self.state.borrow();
-        match state.link.as_ref().filter(|link| link.is_ready).map(|link| link.session.blocked()) {
-            None => "the broker cannot be reached, so it did not confirm the write".to_owned(),
-            Some(Some(reason)) => format!("the broker takes no messages ({reason}), so it did not confirm the write"),
-            Some(None) => "the broker did not confirm the write".to_owned(),
-        }
+        durability::broker_cause(state.link.as_ref().filter(|link| link.is_ready).map(|link| link.session.blocked()))
     }
 
     /// Hands on what has come over the link. What comes before the component has been started waits.

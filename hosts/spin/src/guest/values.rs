@@ -1,7 +1,9 @@
 //! Spin's key-value store.
 
-use dayfly_host::storage::Values;
+use dayfly_host::storage::{Part, Values};
 use spin_sdk::key_value::Store;
+
+use super::bindings::dayfly::replica::checkpoint;
 
 /// The store of this label; `spin.toml` has to grant it.
 const LABEL: &str = "default";
@@ -40,4 +42,9 @@ impl Values for SpinValues {
     async fn keys(&self) -> Result<Vec<String>, String> {
         self.0.get_keys().await.collect().await.map_err(told)
     }
+}
+
+/// Converts the component's parts to those of the store.
+pub fn shelved(parts: Vec<checkpoint::Part>) -> Vec<Part> {
+    parts.into_iter().map(|checkpoint::Part { key, chunk }| Part { key, chunk }).collect()
 }
