@@ -9,10 +9,10 @@ fn main() {
     list_page_files(&root).expect("the files of the web page can be listed");
 }
 
-/// Writes the table that `serve/page.rs` includes: the path and the content of each file.
+/// Writes the table that `src/page.rs` includes: the path and the content of each file.
 fn list_page_files(root: &Path) -> std::io::Result<()> {
     let mut rows = Vec::new();
-    for (served, folder) in [("/page", "hosts/native/page"), ("/client", "clients/js/src")] {
+    for (served, folder) in [("/page", "crates/server/page"), ("/client", "clients/js/src")] {
         println!("cargo:rerun-if-changed={}", root.join(folder).display());
         for file in fs::read_dir(root.join(folder))? {
             let file = file?;

@@ -168,5 +168,5 @@ test("the page has the program's prices", () => {
     readFileSync(`${ROOT}/${path}`, "utf8")
       .match(/(?<=const (X86_64_GB_S|USD_GB_S|\w*MILLION_REQUESTS)\b.*= )[\d._]+/g)
       .map((text) => Number(text.replaceAll("_", "")));
-  assert.deepEqual(prices("hosts/native/page/traffic.js"), prices("crates/cli/src/pricing/price.rs"));
+  assert.deepEqual(prices("crates/server/page/traffic.js"), prices("crates/cli/src/pricing/price.rs"));
 });

@@ -22,7 +22,7 @@ const REPOSITORY: &str = "dayfly-test-install";
 
 /// The large ones of the packages that are compiled again, since their sources lie elsewhere or the tests give them more features.
 /// Optimising them would take most of the time, and shows nothing about installing.
-const UNOPTIMISED: [&str; 16] = [
+const UNOPTIMISED: [&str; 18] = [
     "chrono",
     "dayfly",
     "dayfly-cli",
@@ -30,6 +30,8 @@ const UNOPTIMISED: [&str; 16] = [
     "dayfly-engine",
     "dayfly-experiments",
     "dayfly-host",
+    "dayfly-local-cluster",
+    "dayfly-server",
     "hyper",
     "lapin",
     "object_store",

@@ -67,7 +67,7 @@ pub fn cargo_build(workspace: &Workspace, component: &Component, profile: &str) 
 }
 
 /// Those packages; the simulation, whose virtual hours take minutes in any other profile; and what shares their dependencies.
-pub const PACKAGES: [&str; 10] = [
+pub const PACKAGES: [&str; 12] = [
     "dayfly-cli",
     "dayfly-conformance",
     "dayfly-embed",
@@ -75,6 +75,8 @@ pub const PACKAGES: [&str; 10] = [
     "dayfly-experiments",
     "dayfly",
     "dayfly-lambda",
+    "dayfly-local-cluster",
+    "dayfly-server",
     "dayfly-simulation",
     "dayfly-spin-emulator",
     "dayfly-tests",

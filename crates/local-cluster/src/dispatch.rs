@@ -13,25 +13,11 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::found::FOUNDING_QUIET;
-use super::platform::{LocalPlatform, Region, Settings, State};
+use super::platform::{Asker, LocalPlatform, Region, Settings, State, Turn};
 use super::slot::Slot;
-use crate::serve::Refusal;
+use dayfly_server::Refusal;
 
 const QUEUE_WAIT: Duration = Duration::from_secs(10);
-
-pub struct Asker {
-    /// The replica that it is for; none: any.
-    pub name: Option<String>,
-    /// Dropped if there will be no turn: the replica has ended, or the cluster is ending.
-    tell: oneshot::Sender<Result<Turn, Refusal>>,
-}
-
-impl Asker {
-    pub fn refuse(self, refusal: Refusal) {
-        // Who has left needs no answer.
-        let _ = self.tell.send(Err(refusal));
-    }
-}
 
 /// A place in the queue, given up when it is dropped.
 struct Place<'a> {
@@ -46,20 +32,8 @@ impl Drop for Place<'_> {
     }
 }
 
-/// The right to invoke a replica, of which there are a few at a time. The next gets it when it is dropped.
-struct Turn {
-    platform: Arc<LocalPlatform>,
-    replica: Replica,
-}
-
-impl Drop for Turn {
-    fn drop(&mut self) {
-        self.platform.lock().release(self.replica.name());
-        self.platform.dispatch();
-    }
-}
-
 impl LocalPlatform {
+    /// Sends a request to the named replica, or to any. It waits in the queue if all are busy.
     pub async fn invoke(self: &Arc<Self>, name: Option<&str>, request: Request) -> Result<Response, Refusal> {
         let deadline = Instant::now() + QUEUE_WAIT;
         loop {
@@ -125,7 +99,7 @@ impl LocalPlatform {
 
     /// Hands idle replicas to those who wait for one, first come first, and starts as many as are missing. To be called
     /// whenever there may be something to hand out.
-    pub(super) fn dispatch(self: &Arc<Self>) {
+    pub(crate) fn dispatch(self: &Arc<Self>) {
         let (handed, starts) = {
             let mut state = self.lock();
             if state.closed {
@@ -152,7 +126,7 @@ impl LocalPlatform {
     }
 
     /// The region that lacks most of its number.
-    pub(super) fn barest_region(&self, state: &State) -> usize {
+    pub(crate) fn barest_region(&self, state: &State) -> usize {
         let regions = self.settings.regions.iter().enumerate();
         let lack = |(region, Region { number, .. }): (usize, &Region)| {
             let alive = state.slots.values().filter(|slot| slot.region == region).count() + state.starting[region];
@@ -212,7 +186,7 @@ impl State {
     }
 
     /// The replica may be invoked again, if it still lives.
-    pub(super) fn release(&mut self, name: &str) {
+    pub(crate) fn release(&mut self, name: &str) {
         let Some(slot) = self.slots.get_mut(name).filter(|slot| slot.verdict.is_none() && !slot.has_ended()) else {
             return;
         };
@@ -223,7 +197,7 @@ impl State {
         self.free.insert(slot.used, name.to_owned());
     }
 
-    pub(super) fn waiting_for_any(&self) -> usize {
+    pub(crate) fn waiting_for_any(&self) -> usize {
         self.queue.values().filter(|asker| asker.name.is_none()).count()
     }
 
@@ -253,20 +227,33 @@ mod tests {
     use std::pin::{Pin, pin};
     use std::task::Poll;
 
+    use dayfly_engine::{Bus, BusConfig, Limits, ReplicaOptions, Runtime, usual_config};
+    use dayfly_test_support::poll::TIMEOUT;
+
     use super::*;
-    use crate::COMPONENT;
-    use crate::settings::Up;
-    use crate::settings::tests::values;
-    use crate::up::plan::Plan;
+    use crate::platform::Mortality;
 
-    /// Long enough for an answer, on a machine that does other things too.
-    const PATIENCE: Duration = Duration::from_secs(30);
-
-    async fn founded(args: &[&str]) -> Arc<LocalPlatform> {
-        let plan = Plan::of(&values::<Up>(args).expect("they are right"), 1).expect("it goes together");
-        let runtime = dayfly_engine::Runtime::new(COMPONENT, plan.limits).expect("it compiles");
-        let broker = plan.broker.connect().expect("it is within this process");
-        let platform = LocalPlatform::new(runtime, broker, tokio::runtime::Handle::current(), plan.settings);
+    async fn founded(concurrency: usize, replicas_max: usize, mortality: Option<Mortality>) -> Arc<LocalPlatform> {
+        let config = usual_config("local");
+        let settings = Settings {
+            options: if mortality.is_some() {
+                ReplicaOptions::ephemeral(config)
+            } else {
+                ReplicaOptions::standing(config)
+            },
+            regions: vec![Region { name: "local".to_owned(), number: 1 }],
+            founds: true,
+            name_mark: String::new(),
+            concurrency,
+            mortality,
+            replicas_max,
+            queue_max: 100,
+            seed: 1,
+            estate: None,
+        };
+        let runtime = Runtime::new(dayfly_embed::COMPONENT, Limits::default()).expect("it compiles");
+        let broker = Arc::new(Bus::new(BusConfig::default()));
+        let platform = LocalPlatform::new(runtime, broker, tokio::runtime::Handle::current(), settings);
         platform.found().await.expect("they start");
         platform
     }
@@ -288,8 +275,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_turn_that_its_request_does_not_live_to_use_goes_to_the_next() {
-        let platform = founded(&["--replicas", "1", "--concurrency", "1"]).await;
-        let late = Instant::now() + PATIENCE;
+        let platform = founded(1, 1, None).await;
+        let late = Instant::now() + TIMEOUT;
         for name in [None, Some("local-1")] {
             let turn = platform.turn(name, late).await.expect("nobody else asks");
             let mut second = Box::pin(platform.turn(None, late));
@@ -305,8 +292,7 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_request_that_is_dropped_anywhere_keeps_nothing() {
-        let platform =
-            founded(&["--replicas=1", "--ephemeral", "--mean-life=0", "--max-replicas=2", "--concurrency=2"]).await;
+        let platform = founded(2, 2, Some(Mortality { idle: TIMEOUT, mean_life: None })).await;
         for looks in 0..12 {
             for name in [None, Some("local-1")] {
                 let mut asked: Vec<_> = (0..4).map(|_| Box::pin(platform.invoke(name, write()))).collect();
@@ -320,12 +306,12 @@ mod tests {
                 }
                 drop(asked);
                 assert!(platform.lock().queue.is_empty());
-                let answer = tokio::time::timeout(PATIENCE, platform.invoke(name, write())).await;
+                let answer = tokio::time::timeout(TIMEOUT, platform.invoke(name, write())).await;
                 assert_eq!(answer.map(|answer| answer.map(|answer| answer.status)), Ok(Ok(200)), "{looks} looks");
             }
         }
         // A replica that was started for one of them may still be on its way.
-        let late = Instant::now() + PATIENCE;
+        let late = Instant::now() + TIMEOUT;
         while platform.lock().coming() > 0 {
             assert!(Instant::now() < late);
             tokio::time::sleep(Duration::from_millis(10)).await;

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use dayfly_cli::text::counted;
 use dayfly_engine::{Chance, Ended, Phase, Replica, Report};
+use dayfly_server::metrics::Status;
 use tokio::task::JoinSet;
 
 use super::platform::{LocalPlatform, State};
 use super::slot::{Slot, Verdict};
-use crate::metrics::Status;
 
 const LOOK: Duration = Duration::from_millis(50);
 /// A look that comes so late shows that the process, or the machine, stood still.
@@ -21,7 +21,7 @@ const REST: Duration = Duration::from_secs(5);
 const LIFE_MAX: f64 = 3.0;
 
 impl LocalPlatform {
-    pub(super) fn life(&self, chance: &mut Chance) -> Option<Duration> {
+    pub(crate) fn life(&self, chance: &mut Chance) -> Option<Duration> {
         let mean_life = self.settings.mortality.and_then(|mortality| mortality.mean_life);
         mean_life.map(|mean| life(mean, chance.next_f64()))
     }

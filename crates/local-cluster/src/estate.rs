@@ -17,9 +17,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use dayfly_engine::broker::BoxFuture;
 use dayfly_engine::contract::Part;
 use dayfly_engine::{DirectoryVault, FolderLock, Loaded, Vault, VaultError, first_name};
+use dayfly_host::settings::is_name;
 use tracing::{info, warn};
-
-use crate::settings::is_name;
 
 /// Between a replica's name and a number, in the name of a folder that somebody inherits. No name has it.
 const LEFT: char = '~';

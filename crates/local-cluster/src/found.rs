@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dayfly_engine::{Cause, Ended, Lost, Phase, Replica, ReplicaOptions, SERVED_MS, StartError, SystemWorld};
+use dayfly_server::life;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::platform::{LocalPlatform, Region, State};
 use super::slot::Slot;
-use crate::life;
 
 const STARTS_AT_ONCE: usize = 32;
 /// How long the first replica may take until those who wait for it are told so.
@@ -19,7 +19,7 @@ pub const FOUNDING_QUIET: Duration = Duration::from_secs(2);
 const FOUNDER_WAITS: u32 = 3;
 
 /// A replica that is being started. It is counted as such until it has a slot, or this is dropped.
-pub(super) struct Start {
+pub(crate) struct Start {
     platform: Arc<LocalPlatform>,
     region: usize,
     options: ReplicaOptions,
@@ -89,6 +89,7 @@ impl LocalPlatform {
         self.lock().founding_since
     }
 
+    /// Explains what the first replica is waiting for.
     pub fn founding_reason(&self) -> &'static str {
         match self.settings.stores() {
             true => "what is stored is still being loaded",
@@ -132,7 +133,7 @@ impl LocalPlatform {
     }
 
     /// Begins as many starts as those who wait for whichever replica lack, if there is room.
-    pub(super) fn begin_for_queue(self: &Arc<Self>, state: &mut State) -> Vec<Start> {
+    pub(crate) fn begin_for_queue(self: &Arc<Self>, state: &mut State) -> Vec<Start> {
         let room = self.settings.replicas_max.saturating_sub(state.slots.len() + state.starting.iter().sum::<usize>());
         if room == 0 || !state.founded || !state.free.is_empty() || state.queue.is_empty() {
             return Vec::new();
@@ -147,7 +148,7 @@ impl LocalPlatform {
 }
 
 impl Start {
-    pub(super) async fn run(mut self) -> Result<Option<Replica>, StartError> {
+    pub(crate) async fn run(mut self) -> Result<Option<Replica>, StartError> {
         let platform = Arc::clone(&self.platform);
         let mut options = self.options.clone();
         options.vault = platform.vault(&options).await;
@@ -208,7 +209,7 @@ impl LocalPlatform {
 
 impl State {
     /// How many replicas will be able to answer soon.
-    pub(super) fn coming(&self) -> usize {
+    pub(crate) fn coming(&self) -> usize {
         self.starting.iter().sum::<usize>() + self.slots.values().filter(|slot| !slot.is_able).count()
     }
 }

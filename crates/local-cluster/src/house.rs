@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use dayfly_engine::contract::{Request, Response};
 use dayfly_engine::{Replica, Report, Watched};
+use dayfly_server::life;
+use dayfly_server::metrics::{self, Exposition, Observed, Status, Type};
+use dayfly_server::{House, Readiness, Refusal, Woken};
 
 use super::platform::LocalPlatform;
-use crate::life;
-use crate::metrics::{self, Exposition, Observed, Status, Type};
-use crate::serve::{House, Readiness, Refusal, Woken};
 
+/// Exposes a local cluster to the HTTP server.
 #[derive(Clone)]
 pub struct Platforms(pub Arc<LocalPlatform>);
 

@@ -23,6 +23,7 @@ use tracing::warn;
 use super::census::Entry;
 use super::platform::LocalPlatform;
 
+/// How a keeper maintains an ephemeral cluster.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Policy {
     /// Each frozen replica is woken in about so long.
@@ -39,6 +40,7 @@ const FILL_MAX: Duration = Duration::from_secs(60);
 /// Of a region's number, one in so many is left to be reclaimed at once.
 const RENEWED_AT_ONCE: usize = 4;
 
+/// Starts and wakes replicas, so that the database outlives each of them.
 pub struct Keeper {
     platform: Arc<LocalPlatform>,
     /// None: it only starts replicas in place of lost ones.
@@ -53,11 +55,13 @@ pub struct Keeper {
 }
 
 impl Keeper {
+    /// Creates a keeper. Only ephemeral clusters have a policy.
     pub fn new(platform: Arc<LocalPlatform>, policy: Option<Policy>) -> Self {
         let due = vec![0.0; platform.settings.regions.len()];
         Self { platform, policy, complete: BTreeSet::new(), retired: BTreeSet::new(), due, last_round: Instant::now() }
     }
 
+    /// Runs until the task is aborted.
     pub async fn keep(mut self) {
         loop {
             tokio::select! {

@@ -6,22 +6,24 @@ use std::time::Duration;
 
 use dayfly_engine::world::system_now_ms;
 use dayfly_engine::{Broker, Chance, Ended, Lease, Phase, Replica, ReplicaOptions, Report, Runtime, Vault};
+use dayfly_server::Refusal;
+use dayfly_server::metrics::{self, Answers, Status};
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{error, warn};
 
 use super::census::{Census, Entry, Traffic};
-use super::dispatch::Asker;
 use super::estate::Estate;
 use super::slot::{Slot, Verdict};
-use crate::metrics::{self, Answers, Status};
 
+/// The configuration of a local cluster.
 #[derive(Clone)]
 pub struct Settings {
     /// How replicas are run, but for what tells them apart.
     pub options: ReplicaOptions,
+    /// Where the replicas claim to run.
     pub regions: Vec<Region>,
     /// Whether the first replica founds the cluster, since nobody can be there already.
     pub founds: bool,
@@ -34,7 +36,9 @@ pub struct Settings {
     pub mortality: Option<Mortality>,
     /// The most replicas at once. While all are busy and there are fewer, another is started.
     pub replicas_max: usize,
+    /// The most requests that may wait for a replica.
     pub queue_max: usize,
+    /// Seeds the random lifetimes.
     pub seed: u64,
     /// The folder where state is stored, if it is one.
     pub estate: Option<Arc<Estate>>,
@@ -47,12 +51,16 @@ impl Settings {
     }
 }
 
+/// A group of replicas with the same region label.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Region {
+    /// The label.
     pub name: String,
+    /// How many replicas it should have.
     pub number: usize,
 }
 
+/// When the platform kills a replica.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Mortality {
     /// After so long without being woken.
@@ -63,44 +71,47 @@ pub struct Mortality {
 
 const STATUS_MAX: Duration = Duration::from_millis(500);
 
+/// Owns the replicas of a local cluster.
 pub struct LocalPlatform {
-    pub(super) settings: Settings,
-    pub(super) runtime: Runtime,
-    pub(super) broker: Arc<dyn Broker>,
+    pub(crate) settings: Settings,
+    pub(crate) runtime: Runtime,
+    pub(crate) broker: Arc<dyn Broker>,
     /// Where replicas run: not where sockets are served, so that no long call keeps a connection waiting.
-    pub(super) replicas: Handle,
+    pub(crate) replicas: Handle,
     state: Mutex<State>,
-    pub(super) traffic: Traffic,
-    pub(super) answers: Answers,
-    pub(super) changed: Notify,
+    /// Counts the requests of clients.
+    pub traffic: Traffic,
+    pub(crate) answers: Answers,
+    pub(crate) changed: Notify,
 }
 
-pub(super) struct State {
-    pub(super) slots: BTreeMap<String, Slot>,
+pub(crate) struct State {
+    pub(crate) slots: BTreeMap<String, Slot>,
     /// The replicas that can be given a request now, by their last use.
-    pub(super) free: BTreeMap<i64, String>,
+    pub(crate) free: BTreeMap<i64, String>,
     /// Who waits for a replica, first come first.
-    pub(super) queue: BTreeMap<u64, Asker>,
+    pub(crate) queue: BTreeMap<u64, Asker>,
     /// The last place that was given in the queue.
-    pub(super) places: u64,
+    pub(crate) places: u64,
     /// How many replicas are being started and have no slot yet, by region.
-    pub(super) starting: Vec<usize>,
+    pub(crate) starting: Vec<usize>,
     /// The place in the order of the last use; positive.
-    pub(super) uses: i64,
+    pub(crate) uses: i64,
     /// The place in the order of the last start; negative.
-    pub(super) unused: i64,
-    pub(super) names: u64,
-    pub(super) chance: Chance,
-    pub(super) counted: Census,
+    pub(crate) unused: i64,
+    pub(crate) names: u64,
+    pub(crate) chance: Chance,
+    pub(crate) counted: Census,
     /// Since when the first replica is being started; none once it answers.
-    pub(super) founding_since: Option<Instant>,
+    pub(crate) founding_since: Option<Instant>,
     /// All that the cluster begins with have been started. Before that none is started for a request.
-    pub(super) founded: bool,
+    pub(crate) founded: bool,
     /// Nothing is started any more.
-    pub(super) closed: bool,
+    pub(crate) closed: bool,
 }
 
 impl LocalPlatform {
+    /// Creates a platform without replicas. [`Self::found`] starts them.
     pub fn new(runtime: Runtime, broker: Arc<dyn Broker>, replicas: Handle, settings: Settings) -> Arc<Self> {
         let state = State {
             slots: BTreeMap::new(),
@@ -129,12 +140,12 @@ impl LocalPlatform {
         })
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
         // Nothing panics between two changes that belong together.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) async fn vault(&self, options: &ReplicaOptions) -> Option<Arc<dyn Vault>> {
+    pub(crate) async fn vault(&self, options: &ReplicaOptions) -> Option<Arc<dyn Vault>> {
         let (estate, name) = (Arc::clone(self.settings.estate.as_ref()?), options.config.name.clone()?);
         let vault = tokio::task::spawn_blocking(move || estate.vault(&name)).await.ok()?;
         Some(Arc::new(vault))
@@ -143,7 +154,7 @@ impl LocalPlatform {
     // What replicas say of themselves.
 
     /// Keeps what is to be known of a replica when it is frozen.
-    pub(super) fn note_report(self: &Arc<Self>, name: &str, report: &Report) {
+    pub(crate) fn note_report(self: &Arc<Self>, name: &str, report: &Report) {
         let mut state = self.lock();
         let Some(slot) = state.slots.get_mut(name) else { return };
         let was_complete = slot.complete;
@@ -160,7 +171,7 @@ impl LocalPlatform {
         }
     }
 
-    pub(super) fn bury(self: &Arc<Self>, name: &str, ended: &Ended) {
+    pub(crate) fn bury(self: &Arc<Self>, name: &str, ended: &Ended) {
         let mut state = self.lock();
         let Some(slot) = state.slots.remove(name) else { return };
         state.free.remove(&slot.used);
@@ -198,7 +209,7 @@ impl LocalPlatform {
 
     // What a keeper does, and who watches.
 
-    pub async fn wake(&self, name: &str) -> bool {
+    pub(crate) async fn wake(&self, name: &str) -> bool {
         let Lease::Invoked { awake_ms, .. } = self.settings.options.lease else { return true };
         let replica = self.lock().slots.get(name).map(|slot| slot.replica.clone());
         match replica {
@@ -207,7 +218,7 @@ impl LocalPlatform {
         }
     }
 
-    pub fn roster(&self) -> Vec<Entry> {
+    pub(crate) fn roster(&self) -> Vec<Entry> {
         let now = std::time::Instant::now();
         let mut state = self.lock();
         let living = state.slots.iter_mut().filter(|(_, slot)| slot.verdict.is_none());
@@ -225,7 +236,7 @@ impl LocalPlatform {
         living.map(entry).collect()
     }
 
-    pub fn census(&self) -> Census {
+    pub(crate) fn census(&self) -> Census {
         let state = self.lock();
         let awake = state.slots.values().filter(|slot| slot.is_awake()).count();
         let dormant = state.slots.len() - awake;
@@ -248,7 +259,34 @@ impl LocalPlatform {
         asked.join_all().await.into_iter().flatten().collect()
     }
 
-    pub fn replicas(&self) -> Vec<Replica> {
+    pub(crate) fn replicas(&self) -> Vec<Replica> {
         self.lock().slots.values().map(|slot| slot.replica.clone()).collect()
+    }
+}
+
+pub struct Asker {
+    /// The replica that it is for; none: any.
+    pub name: Option<String>,
+    /// Dropped if there will be no turn: the replica has ended, or the cluster is ending.
+    pub(crate) tell: oneshot::Sender<Result<Turn, Refusal>>,
+}
+
+impl Asker {
+    pub fn refuse(self, refusal: Refusal) {
+        // Who has left needs no answer.
+        let _ = self.tell.send(Err(refusal));
+    }
+}
+
+/// The right to invoke a replica, of which there are a few at a time. The next gets it when it is dropped.
+pub(crate) struct Turn {
+    pub(crate) platform: Arc<LocalPlatform>,
+    pub(crate) replica: Replica,
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.platform.lock().release(self.replica.name());
+        self.platform.dispatch();
     }
 }

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dayfly_cli::text::grouped;
+use dayfly_server::metrics::Status;
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::census::Census;
 use super::platform::LocalPlatform;
-use crate::metrics::Status;
 
 const EVERY: Duration = Duration::from_secs(1);
 
@@ -103,6 +103,7 @@ impl Line {
     }
 }
 
+/// Prints the cluster's status to standard output.
 pub struct Reporter {
     platform: Arc<LocalPlatform>,
     json: bool,
@@ -111,16 +112,19 @@ pub struct Reporter {
 }
 
 impl Reporter {
+    /// Creates a reporter that prints text, or JSON lines.
     pub fn new(platform: Arc<LocalPlatform>, json: bool) -> Self {
         Self { platform, json, began: Instant::now(), operations: 0 }
     }
 
+    /// Prints one message, as `text` or as `object`.
     pub fn say(&self, text: &str, object: &serde_json::Value) -> io::Result<()> {
         let mut out = io::stdout().lock();
         if self.json { writeln!(out, "{object}") } else { writeln!(out, "{text}") }?;
         out.flush()
     }
 
+    /// Prints a status line every second, until the output is closed.
     pub async fn report(mut self) -> io::Result<()> {
         let mut every = interval(EVERY);
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);

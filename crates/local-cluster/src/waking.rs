@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use dayfly_engine::world::system_now_ms;
 use dayfly_engine::{Lease, Replica};
+use dayfly_server::{Refusal, Woken};
 
 use super::dispatch::{ending, gone};
 use super::platform::{LocalPlatform, State};
 use super::slot::Slot;
-use crate::serve::{Refusal, Woken};
 
 /// A replica that is held for a keeper: no other such wake gets it. If the keeper leaves before it is awake, this is
 /// dropped, and the replica is held for as long as it was before.

@@ -7,6 +7,8 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use dayfly_host::settings::Values;
+use dayfly_host::settings::table::{BUFFER_MIB, CONNECTIONS, WATCHES};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -20,8 +22,6 @@ use tokio::time::sleep;
 use super::budget::Budget;
 use super::socket::Socket;
 use super::{House, Refusal, Sender, Server, files};
-use crate::settings::Values;
-use crate::settings::table::{BUFFER_MIB, CONNECTIONS, WATCHES};
 
 /// The most bytes that a request's head may have: a key of 1 KiB takes 3 KiB in a path, and a context token up to 16
 /// writers.

@@ -1,11 +1,16 @@
-//! HTTP in front of replicas: `server` gives requests to whoever has the replicas, `connection` bounds the sockets,
-//! `strangers` keeps out pages of the web, `refusal` is what the host answers by itself, `wake` its answer to keepers,
-//! `request_id` tells requests apart in the logs, `waiting` holds answers back until there is something to say.
+//! The HTTP server of `dayfly node` and `dayfly up`.
+//!
+//! [`Server`] routes requests to a [`House`], which owns the replicas. [`connection`] accepts
+//! sockets within limits. [`metrics`], [`life`] and [`clocks`] report on the replicas.
 
 mod body;
 mod budget;
+pub mod clocks;
 pub mod connection;
 mod files;
+mod fullness;
+pub mod life;
+pub mod metrics;
 mod page;
 mod refusal;
 mod request_id;

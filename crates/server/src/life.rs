@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use dayfly_engine::{Ended, Phase, Replica, Report, VaultError};
 use tracing::{error, info, warn};
 
-use crate::serve::Readiness;
+use crate::Readiness;
 
 /// Of what could not be read, so much is told one by one.
 const UNREAD_TOLD: usize = 10;

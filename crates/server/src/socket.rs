@@ -110,7 +110,7 @@ mod tests {
     use tokio::task::spawn_blocking;
 
     use super::*;
-    use crate::serve::Body;
+    use crate::Body;
 
     async fn pair() -> (std::net::TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

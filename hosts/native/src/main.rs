@@ -11,18 +11,13 @@ use dayfly_cli::{self as commands, Failure};
 use dayfly_embed::COMPONENT;
 use dayfly_experiments::{ExperimentArgs, Wrong};
 
-mod clocks;
 mod doctor;
-mod fullness;
-mod life;
 mod logging;
 mod manual;
-mod metrics;
 mod node;
 mod precompile;
 mod purge;
 mod replica;
-mod serve;
 mod settings;
 mod token;
 mod up;

@@ -1,10 +1,13 @@
 //! Prometheus' text format, version 0.0.4: families of samples, each with its help and its type.
 
+/// A Prometheus metric type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Type {
     /// A number that only grows, until its process or replica ends. Its name ends in `_total`.
     Counter,
+    /// A value that can rise and fall.
     Gauge,
+    /// Counts of observations in buckets.
     Histogram,
 }
 
@@ -27,6 +30,7 @@ pub struct Exposition {
 }
 
 impl Exposition {
+    /// Begins a metric with its `HELP` and `TYPE` lines.
     pub fn family(&mut self, name: &str, kind: Type, help: &str) {
         let help = help.replace('\\', "\\\\").replace('\n', "\\n");
         self.line(&format!("# HELP {name} {help}"));
@@ -57,6 +61,7 @@ impl Exposition {
         self.sample(&format!("{name}_count"), labels, count as f64);
     }
 
+    /// Returns the body for `/metrics`.
     pub fn into_text(self) -> String {
         self.text
     }

@@ -23,12 +23,14 @@ const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 pub struct Answers([AtomicU64; CLASSES.len()]);
 
 impl Answers {
+    /// Counts a response with this HTTP status.
     pub fn count(&self, status: u16) {
         let class = usize::from(status / 100).clamp(1, CLASSES.len()) - 1;
         self.0[class].fetch_add(1, Ordering::Relaxed);
     }
 }
 
+/// Writes the metrics of the whole process.
 pub fn write_process(page: &mut Exposition, answers: &Answers) {
     page.family("dayfly_requests_total", Type::Counter, "Requests that were answered, by the class of their status.");
     for (class, count) in CLASSES.iter().zip(&answers.0) {
@@ -48,6 +50,7 @@ fn resident_bytes() -> Option<u64> {
     Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)
 }
 
+/// Builds a GET request for `Replica::peek`.
 pub fn peeking(path: &str, query: &str) -> Request {
     let (method, path, query) = ("GET".to_owned(), path.to_owned(), query.to_owned());
     Request { method, path, query, headers: Vec::new(), body: Vec::new() }

@@ -12,6 +12,7 @@ pub const SERIES_REPLICAS_MAX: usize = 64;
 
 /// What is read of `GET /v1/status`. A replica that is frozen is not asked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[allow(missing_docs, reason = "docs/http-api.md describes these fields of `/v1/status`")]
 pub struct Status {
     /// The digest of its state: equal roots mean equal states.
     pub root: String,
@@ -38,6 +39,7 @@ pub struct Status {
 
 /// What fills the store, and the limits, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[allow(missing_docs, reason = "docs/http-api.md describes these fields of `/v1/status`")]
 pub struct Usage {
     pub data: u64,
     pub sequenced_keys: u64,
@@ -81,8 +83,10 @@ pub struct Folding {
 /// What folding may wait for. Each always has a series, so that an alarm can ask for how long it has been 1.
 const FOLDING_WAITS: [&str; 6] = ["member", "clock", "repair", "broker", "agreement", "stored_state"];
 
+/// A peer whose clock differs by more than the allowed skew.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct ClockOff {
+    /// The peer's name.
     pub name: String,
     /// By how many milliseconds it is ahead; below 0: behind.
     pub ahead_ms: i64,
@@ -97,10 +101,14 @@ pub struct Repair {
     answered: u64,
 }
 
+/// A snapshot of one replica, as input for its metrics.
 #[derive(Clone, Debug)]
 pub struct Observed {
+    /// The replica's name.
     pub name: String,
+    /// Its status as the engine sees it.
     pub report: Report,
+    /// Its broker traffic.
     pub traffic: Traffic,
     /// What it tells of itself; none while it is frozen, or if it did not answer in time.
     pub status: Option<Status>,
@@ -237,6 +245,7 @@ fn volumes(traffic: &Traffic) -> [(&'static str, &'static str, Volume); 9] {
     ]
 }
 
+/// Writes the metrics of each replica.
 pub fn write(page: &mut Exposition, replicas: &[Observed]) {
     // Each group has one series: a replica, or all of them.
     let groups: Vec<(Vec<Label<'_>>, &[Observed])> = if replicas.len() <= SERIES_REPLICAS_MAX {

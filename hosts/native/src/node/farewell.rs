@@ -5,11 +5,11 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use dayfly_cli::text::counted;
 use dayfly_engine::{LEAVE_PATIENCE, Replica, Report};
+use dayfly_server::metrics;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::end_failure;
-use crate::metrics;
 
 /// After so long, and then every so often, the log says how far it is.
 const SAY_AFTER: Duration = Duration::from_secs(1);

@@ -7,12 +7,11 @@ use std::time::Duration;
 
 use dayfly_engine::contract::{Request, Response};
 use dayfly_engine::{InvokeError, Phase, Replica, Watched};
+use dayfly_server::life;
+use dayfly_server::metrics::{self, Answers, Exposition, Observed, Status, Type};
+use dayfly_server::{House, Readiness, Refusal, Woken};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
-
-use crate::life;
-use crate::metrics::{self, Answers, Exposition, Observed, Status, Type};
-use crate::serve::{House, Readiness, Refusal, Woken};
 
 /// A replica behind an HTTP server. It answers many requests at a time: a write waits for the broker, not for others.
 #[derive(Clone)]

@@ -14,16 +14,17 @@ use dayfly_engine::{
     BrokerError, Cause, Confirm, DirectoryVault, Ended, Gate, Lease, Replica, ReplicaOptions, Runtime, SystemWorld,
     Vault,
 };
+use dayfly_local_cluster::replicas_in;
+use dayfly_server::signals::Signals;
+use dayfly_server::{Connections, Sender, Server, connection};
+use dayfly_server::{clocks, life};
 use serde_json::json;
 use tokio::sync::watch;
 use tracing::level_filters::LevelFilter;
 
-use crate::serve::signals::Signals;
-use crate::serve::{Connections, Sender, Server, connection};
 use crate::settings::table::{CLUSTER, DATA, KEEP, NAME, QUEUE, REGION, ZONE};
 use crate::settings::{Given, Node, Values};
-use crate::up::replicas_in;
-use crate::{clocks, life, logging, replica};
+use crate::{logging, replica};
 use farewell::Farewell;
 use house::NodeHouse;
 use restarts::Restarts;

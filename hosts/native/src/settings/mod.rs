@@ -7,7 +7,7 @@ mod layers;
 mod show;
 
 pub use dayfly_engine::amqp::masked;
-pub use dayfly_host::settings::{SettingError, Values, is_name, table};
+pub use dayfly_host::settings::{SettingError, Values, table};
 pub use given::{Doctor, Given, Node, Purge, Token, Up};
 #[cfg(test)]
 pub use layers::tests;

@@ -1,21 +1,6 @@
-//! `dayfly up`: a cluster in one process, and the platform that it runs on.
-//!
-//! `plan` makes sense of the settings; `platform` has the replicas, `found` begins and `end` ends them, and `dispatch`
-//! gives them requests; `keeper` sees to it that there are enough; `estate` has what they leave behind; `house` shows
-//! them to the HTTP server; `report` tells what happens. `waking` is what a keeper from outside asks for.
+//! `dayfly up`: runs [`dayfly_local_cluster`] behind the HTTP server. `plan` interprets the settings.
 
-mod census;
-mod dispatch;
-mod end;
-mod estate;
-mod found;
-mod house;
-mod keeper;
 mod plan;
-mod platform;
-mod report;
-mod slot;
-mod waking;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,24 +9,20 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow};
 use clap::Args;
 use dayfly_engine::{Gate, Runtime, SystemWorld, World};
+use dayfly_local_cluster::{FOUNDING_QUIET, Keeper, LocalPlatform, Platforms, Reporter};
+use dayfly_server::clocks;
+use dayfly_server::signals::Signals;
+use dayfly_server::{Connections, Server, connection};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tracing::level_filters::LevelFilter;
 
-use crate::serve::signals::Signals;
-use crate::serve::{Connections, Server, connection};
 use crate::settings::table::{CLUSTER, EPHEMERAL, REGIONS, REPLICAS_NUMBER, SEED};
 use crate::settings::{Given, Up, Values};
-use crate::{clocks, logging, replica};
-use found::FOUNDING_QUIET;
-use keeper::Keeper;
+use crate::{logging, replica};
 use plan::Plan;
-use platform::LocalPlatform;
-use report::Reporter;
-
-pub use self::estate::replicas_in;
 
 const AFTER_HELP: &str = "\
 Paths:
@@ -125,7 +106,7 @@ async fn up(
 
     // Whoever asks while the first replica loads what is stored is told that.
     let (tell_over, over) = watch::channel(false);
-    let server = Server::new(house::Platforms(Arc::clone(&platform)), replica::strangers(values, &listener)?, gate);
+    let server = Server::new(Platforms(Arc::clone(&platform)), replica::strangers(values, &listener)?, gate);
     let connections = Connections::of(values);
     let serving = tokio::spawn(connection::serve(listener, server, connections, None, over));
     let is_loading = || platform.founding_since().map(|_| format!("{}; {url} answers 503", platform.founding_reason()));

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use dayfly_engine::{Lease, Limits, ReplicaOptions, SystemWorld, World};
+use dayfly_local_cluster::{Estate, Mortality, Policy, Region, Settings};
 
 use crate::replica::{self, Brokerage};
 use crate::settings::table::{
@@ -12,10 +13,6 @@ use crate::settings::table::{
     RETENTION, WAKE_WITHIN,
 };
 use crate::settings::{SettingError, Values};
-
-use super::estate::Estate;
-use super::keeper::Policy;
-use super::platform::{Mortality, Region, Settings};
 
 pub struct Plan {
     pub settings: Settings,

@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use dayfly_amqp::Route;
+use dayfly_amqp::session;
 use dayfly_driver::{Action, Task};
 use spin_sdk::wit_bindgen::spawn;
 
@@ -13,7 +14,6 @@ use super::clock::{now, now_ms, pause, random};
 use super::host::{Host, State};
 use super::log::tell;
 use super::policy::{END, Guest};
-use dayfly_amqp::session;
 
 /// No wait for a time is longer, in milliseconds.
 const WAIT_MAX_MS: u64 = 50;

@@ -3,6 +3,7 @@
 use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 
+use dayfly_amqp::session::Address;
 use dayfly_amqp::{Names, Refusal};
 use dayfly_driver::{Disclosure, Driver};
 use dayfly_host::storage::{Backlog, Shelf};
@@ -17,7 +18,6 @@ use super::policy::{Guest, driver};
 use super::values::SpinValues;
 use super::writes::{Write, Writes};
 use crate::settings::{Confirm, Settings};
-use dayfly_amqp::session::Address;
 
 /// How long the store and the broker have to take a write, in milliseconds.
 pub const CONFIRM_MS: u64 = 10_000;

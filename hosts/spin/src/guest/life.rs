@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use dayfly_amqp::session::Address;
 use dayfly_amqp::{Names, Refusal, Secret};
 use dayfly_driver::Watch;
 use dayfly_host::storage::{Loaded, Saved, Shelf};
@@ -19,7 +20,6 @@ use super::log::tell;
 use super::policy::driver;
 use super::values::{SpinValues, shelved};
 use crate::settings::Settings;
-use dayfly_amqp::session::Address;
 
 /// How long a newcomer waits to be handed the database, in milliseconds, if somebody serves.
 const BOOTSTRAP_MS: u32 = 1_000;

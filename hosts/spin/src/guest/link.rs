@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use dayfly_amqp::session::{Delivery, Opening, Session, SessionEvent};
 use dayfly_amqp::{Birth, Bounds, Refusal};
 use dayfly_host::http::durability;
 use spin_sdk::wit_bindgen::{StreamResult, StreamWriter, spawn};
@@ -13,7 +14,6 @@ use super::host::{Host, State};
 use super::log::tell;
 use super::socket::{self, Reader};
 use super::tls::Tls;
-use dayfly_amqp::session::{Delivery, Opening, Session, SessionEvent};
 
 /// How long an attempt to connect may take, in milliseconds, and how long the handshake after it.
 const CONNECT_MS: u64 = 2_000;

@@ -3,14 +3,13 @@
 use std::net::IpAddr;
 
 use dayfly_amqp::Refusal;
+use dayfly_amqp::session::{Address, outbound_denied};
 use spin_sdk::wasip3::sockets::ip_name_lookup::resolve_addresses;
 use spin_sdk::wasip3::sockets::types::{
     ErrorCode, IpAddress, IpAddressFamily, IpSocketAddress, Ipv4SocketAddress, Ipv6SocketAddress, TcpSocket,
 };
 use spin_sdk::wasip3::wit_stream;
 use spin_sdk::wit_bindgen::{FutureReader, StreamReader, StreamWriter};
-
-use dayfly_amqp::session::{Address, outbound_denied};
 
 /// The half that is read. It keeps the socket.
 pub struct Reader {
