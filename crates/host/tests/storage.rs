@@ -16,13 +16,13 @@ use proptest::prelude::*;
 
 type Dots = BTreeMap<(u8, u32), bool>;
 
-fn join(into: &mut Dots, from: &Dots) -> BTreeSet<u8> {
+fn join(into: &mut Dots, from: &Dots) -> BTreeSet<(u8, u32)> {
     let mut changed = BTreeSet::new();
     for (dot, live) in from {
         let known = into.get(dot).copied();
         if known.is_none() || (known == Some(true) && !live) {
             into.insert(*dot, *live);
-            changed.insert(dot.0);
+            changed.insert(*dot);
         }
     }
     changed
@@ -52,7 +52,8 @@ fn decode(bytes: &[u8]) -> Dots {
 #[derive(Default)]
 struct Component {
     dots: Dots,
-    changed: BTreeMap<u8, u64>,
+    /// When each part last changed, by writer and by whether it is above the cut.
+    changed: BTreeMap<(u8, bool), u64>,
     version: u64,
     cut: u32,
     /// Whether it has a large part besides, which never changes. Only then are bundles replaced one by one.
@@ -61,22 +62,18 @@ struct Component {
 
 impl Component {
     fn join(&mut self, dots: &Dots) {
-        for writer in join(&mut self.dots, dots) {
-            self.changed.insert(writer, self.version);
+        for (writer, seq) in join(&mut self.dots, dots) {
+            self.changed.insert((writer, seq >= self.cut), self.version);
         }
     }
 
     fn save(&mut self, since: u64) -> Saved {
         let mut parts = Vec::new();
-        for writer in self.changed.iter().filter(|(_, at)| since == 0 || **at > since).map(|(writer, _)| *writer) {
-            let (mut low, mut high) = (Dots::new(), Dots::new());
-            for (dot, live) in self.dots.range((writer, 0)..=(writer, u32::MAX)) {
-                if dot.1 < self.cut { &mut low } else { &mut high }.insert(*dot, *live);
-            }
-            for (name, dots) in [("0", low), ("1", high)] {
-                if !dots.is_empty() {
-                    parts.push(Part { key: format!("{writer:02x}-{name}"), chunk: encode(&dots) });
-                }
+        for (&(writer, is_high), _) in self.changed.iter().filter(|(_, at)| since == 0 || **at > since) {
+            let all = self.dots.range((writer, 0)..=(writer, u32::MAX)).map(|(dot, live)| (*dot, *live));
+            let dots: Dots = all.filter(|(dot, _)| (dot.1 >= self.cut) == is_high).collect();
+            if !dots.is_empty() {
+                parts.push(Part { key: format!("{writer:02x}-{}", u8::from(is_high)), chunk: encode(&dots) });
             }
         }
         if self.is_large && since == 0 {
@@ -362,4 +359,21 @@ fn frames_stored_by_an_earlier_version_are_loaded_and_replaced() {
     at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
     assert!(!stored.values.borrow().contains_key(key));
     assert_eq!(state_of(&stored), write);
+}
+
+#[test]
+fn small_changes_to_a_large_state_leave_few_values_and_rarely_rewrite_it() {
+    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Rng::new(1))), fails: false };
+    let shelf = Shelf::new(stored.clone(), "c", "i");
+    let mut component = Component { version: 1, cut: 10, ..Component::default() };
+    component.join(&(0..4).flat_map(|writer| (1..=20_000).map(move |seq| ((writer, seq), true))).collect());
+    let state = at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
+    let mut uploaded = 0;
+    for change in 0..36_u8 {
+        component.join(&Dots::from([((change % 4, 1 + u32::from(change / 4)), false)]));
+        uploaded += at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
+        assert!(stored.values.borrow().len() <= 20, "after change {change}");
+    }
+    assert!(uploaded < 3 * state, "{uploaded} bytes for a state of {state}");
+    assert_eq!(state_of(&stored), component.dots);
 }
