@@ -14,12 +14,12 @@ use crate::settings::{Doctor, Given, masked};
 
 const HELP: &str = "\
 It looks at the broker, and tries with a queue and an exchange of its own, which it deletes again, what replicas do;
-with --log also with a stream. It changes nothing of the cluster's.
+with --broker-log also with a stream. It changes nothing of the cluster's.
 
 Each line begins with:
   ok    as it should be
   warn  a cluster runs; read what follows
-  fail  no cluster runs, or none with --log, or the broker drops confirmed writes
+  fail  no cluster runs, or none with --broker-log, or the broker drops confirmed writes
 
 AMQP cannot list queues, so inboxes are checked only for the replicas that --inbox names.
 
@@ -195,7 +195,7 @@ fn permission(permission: &Permission) -> Check {
         None => ok(format!("this user may {}", permission.what)),
         Some(reason) => {
             let advice = if permission.what.contains("stream") {
-                "enable streams (RabbitMQ 3.10 or later, feature flag stream_queue), or do without --log"
+                "enable streams (RabbitMQ 3.10 or later, feature flag stream_queue), or do without --broker-log"
             } else if reason.contains("overflow") {
                 "give the queues `^dayfly\\..*\\.node\\.` a policy of higher priority that sets no overflow"
             } else {

@@ -94,7 +94,7 @@ pub fn memory_only_notice(values: &Values) -> Option<&'static str> {
         (None, Some(_)) if log_mib(values) > 0 => None,
         (None, Some(_)) => Some(
             "data is in memory only and is lost when the last replica stops, unless another replica stores it; \
-             use --data or --log to keep it",
+             use --data or --broker-log to keep it",
         ),
         // The in-process broker keeps its log in memory too.
         (None, None) => Some("data is in memory only and is lost when this process stops; use --data to keep it"),
