@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use dayfly_conformance::http::{Answer, Request};
 use dayfly_test_support::ScratchPath;
+use dayfly_test_support::poll::TIMEOUT;
 use serde_json::Value;
 
 use crate::client::Client;
@@ -23,8 +24,6 @@ use dayfly_test_support::port::free_port;
 const PACKAGE_VARIABLE: &str = "DAYFLY_SPIN_PACKAGE";
 /// Names the program `spin`, where there is one.
 const SPIN_VARIABLE: &str = "DAYFLY_SPIN";
-/// How long anything that is awaited may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);
 
 /// What runs applications.
@@ -124,7 +123,7 @@ impl Application {
         let child = command.process_group(0).spawn().with_context(|| format!("{:?}", command.get_program()))?;
         let mut application = Self { child, url: format!("http://127.0.0.1:{port}"), control: None };
         // The first one compiles the application.
-        let until = Instant::now() + 5 * PATIENCE;
+        let until = Instant::now() + 5 * TIMEOUT;
         let log = || fs::read_to_string(state.log()).unwrap_or_default();
         while !application.is_served(platform, &told, port)? {
             if let Some(ended) = application.child.try_wait()? {
@@ -208,7 +207,7 @@ impl Application {
 
     /// Waits until a replica of it has the whole database, as far as it can know.
     pub fn await_filled(&self) -> Result<()> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while !self.status()?.complete {
             ensure!(Instant::now() < until, "it is not filled: {:?}", self.status()?);
             thread::sleep(POLL);

@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use dayfly_conformance::http::{Answer, Request};
-
-/// How long a read or a write may take, if nothing else is said.
-const PATIENCE: Duration = Duration::from_secs(60);
+use dayfly_test_support::poll::TIMEOUT;
 
 /// An answer's head or one of its lines is at most so long.
 const LINE_BYTES_MAX: u64 = 64 << 10;
@@ -34,7 +32,7 @@ impl Client {
         let (address, prefix) = rest.find('/').map_or((rest, ""), |at| rest.split_at(at));
         ensure!(!address.is_empty(), "{url:?} names no host");
         let prefix = prefix.trim_end_matches('/').to_owned();
-        Ok(Self { address: address.to_owned(), prefix, patience: PATIENCE, connection: None })
+        Ok(Self { address: address.to_owned(), prefix, patience: TIMEOUT, connection: None })
     }
 
     /// The same with another bound of how long a read or a write may take.

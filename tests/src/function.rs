@@ -14,6 +14,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use dayfly_conformance::http::{Answer, Request};
 use dayfly_engine::{Limits, Runtime, Target};
+use dayfly_test_support::poll::TIMEOUT;
 use lambda_simulator::process::{ManagedProcess, ProcessConfig, ProcessRole};
 use lambda_simulator::{FreezeMode, InvocationStatus, Simulator};
 use serde_json::{Map, Value, json};
@@ -24,8 +25,6 @@ use crate::status::Status;
 
 /// How long an invocation may take, its lingering included; Lambda permits 15 minutes.
 const INVOCATION: Duration = Duration::from_secs(120);
-/// How long an answer, a freeze or the end of the initialisation is waited for.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// How long Lambda gives a function with an extension between the signal and the end.
 const SHUTDOWN: Duration = Duration::from_millis(500);
 /// How often it is looked whether it has come to events.
@@ -116,7 +115,7 @@ impl Function {
 
     /// Waits until it asks for an event. An event that comes earlier is answered too, but its extension never hears of it.
     pub fn await_initialised(&mut self) -> Result<()> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while !tokio().block_on(self.simulator.is_initialized()) {
             if let Some(ended) = self.process.try_wait()? {
                 bail!("it has ended before it asked for an event: {ended}");
@@ -169,7 +168,7 @@ impl Function {
     /// Waits for the answer to this invocation.
     pub fn outcome(&self, id: &str) -> Result<Outcome> {
         // The simulator's own wait overlooks an answer that comes just as it begins.
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let state =
                 tokio().block_on(self.simulator.get_invocation_state(id)).context("it knows no such invocation")?;
@@ -224,7 +223,7 @@ impl Function {
     pub fn await_frozen(&self) -> Result<()> {
         // The simulator says so a moment before it does so. If it overlooks that the extension has come to the next event,
         // it stops the function when the invocation's time is over.
-        let until = Instant::now() + INVOCATION + PATIENCE;
+        let until = Instant::now() + INVOCATION + TIMEOUT;
         while !(self.is_frozen() && self.is_stopped()?) {
             ensure!(!self.has_ended()?, "it has ended");
             ensure!(Instant::now() < until, "it is not frozen");
@@ -254,7 +253,7 @@ impl Function {
     pub fn init_error(&self) -> Result<String> {
         tokio().block_on(async {
             let told = || async { self.simulator.get_init_error().await.is_some() };
-            self.simulator.wait_for(told, PATIENCE).await.context("it reports no error")?;
+            self.simulator.wait_for(told, TIMEOUT).await.context("it reports no error")?;
             self.simulator.get_init_error().await.context("it was told a moment ago")
         })
     }

@@ -10,10 +10,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use dayfly_test_support::poll::TIMEOUT;
 use serde_json::Value;
-
-/// How long it may take to stand, and to end.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// How often it is looked whether it stands or has ended.
 const POLL: Duration = Duration::from_millis(20);
@@ -72,7 +70,7 @@ impl Process {
             }
         });
         let mut process = Self { child, url: String::new(), told };
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             if let Some(ended) = process.child.try_wait()? {
                 bail!("dayfly {} has ended: {ended}", arguments.join(" "));
@@ -115,7 +113,7 @@ impl Process {
 
     /// Waits until it has ended.
     pub fn wait(&mut self) -> Result<ExitStatus> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             if let Some(ended) = self.child.try_wait()? {
                 return Ok(ended);

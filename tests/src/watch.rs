@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::{Answer, Request};
+use dayfly_test_support::poll::TIMEOUT;
 use serde_json::{Value, json};
 
 use crate::client::Client;
@@ -22,8 +23,6 @@ use crate::serverless::{Environment, Environments};
 use crate::told::Told;
 use dayfly_test_support::port::free_port;
 
-/// How long anything that is awaited may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);
 
 /// What the test command tells (xtask/src/lambda.rs): the folder of the unpacked zip, and the program cargo-lambda.
@@ -77,7 +76,7 @@ impl Emulator {
         let log = fs::File::create(folder.join("emulator.log"))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let mut process = Killed(command.spawn().context("cargo-lambda cannot be run")?);
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err() {
             let log = || fs::read_to_string(folder.join("emulator.log")).unwrap_or_default();
             ensure!(process.0.try_wait()?.is_none(), "the emulator has ended: {}", log());
@@ -125,7 +124,7 @@ impl Emulator {
 
     /// Wakes a function until its replica has the whole database; gives what the last wake answered.
     pub fn wake(&self, function: &str) -> Result<Value> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let answer = self.invoke(function, &json!({"wake": {"seconds": 4}}))?;
             let told: Value = json_of(&answer)?;

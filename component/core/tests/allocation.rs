@@ -19,6 +19,7 @@ use dayfly_core::member::{Members, Record, name_from};
 use dayfly_core::replica::Replica;
 use dayfly_core::store::Store;
 use dayfly_core::time::{Timestamp, Turn};
+use dayfly_host::Rng;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
@@ -90,20 +91,20 @@ fn check(bytes: &[u8]) {
 /// A replica with a virtual clock and chance.
 struct Driven {
     replica: Replica,
-    seed: u64,
+    rng: Rng,
 }
 
 impl Driven {
     fn start(name: &str, bootstrap_ms: u32, seed: u64) -> Self {
         let config = Config { name: Some(name.into()), bootstrap_ms, frame_bytes: 4096, ..Config::usual(CLUSTER) };
-        let mut seed = seed;
-        let replica = Replica::start(config, &mut Turn { now: Timestamp(1), chance: &mut || draw(&mut seed) });
-        Self { replica: replica.expect("the configuration is within bounds").0, seed }
+        let mut rng = Rng::new(seed);
+        let replica = Replica::start(config, &mut Turn { now: Timestamp(1), chance: &mut || rng.next_u64() });
+        Self { replica: replica.expect("the configuration is within bounds").0, rng }
     }
 
     fn call<T>(&mut self, now: u64, call: impl FnOnce(&mut Replica, &mut Turn<'_>) -> T) -> T {
-        let seed = &mut self.seed;
-        call(&mut self.replica, &mut Turn { now: Timestamp(now), chance: &mut || draw(seed) })
+        let rng = &mut self.rng;
+        call(&mut self.replica, &mut Turn { now: Timestamp(now), chance: &mut || rng.next_u64() })
     }
 
     fn post(&mut self, now: u64, data_type: &str, key: &str, body: &str) -> Effects {
@@ -113,11 +114,6 @@ impl Driven {
         assert_eq!(response.status, 200);
         response.effects
     }
-}
-
-fn draw(seed: &mut u64) -> u64 {
-    *seed += 1;
-    dayfly_core::digest::mix(*seed)
 }
 
 /// Real frames of every kind: a founder that writes, and a newcomer that is filled, misses much and is repaired twice.
@@ -496,8 +492,8 @@ fn telling_a_newcomer_of_all_members_takes_little_memory() {
     const COUNT: u64 = 10_000;
     const NOW_MS: u64 = 1_795_000_000_000;
     let config = Config { name: Some("server".into()), bootstrap_ms: 0, ..Config::usual(CLUSTER) };
-    let mut seed = 1;
-    let mut chance = || draw(&mut seed);
+    let mut rng = Rng::new(1);
+    let mut chance = || rng.next_u64();
     let mut turn = Turn { now: Timestamp(NOW_MS), chance: &mut chance };
     let mut server = Replica::start(config, &mut turn).expect("the configuration is within bounds").0;
     let woken = server.wake(Timestamp(NOW_MS + 600_000), &mut turn);
@@ -595,9 +591,9 @@ mod moments {
 
     fn started(name: &str, bootstrap_ms: u32) -> (Driven, Effects) {
         let config = Config { name: Some(name.into()), bootstrap_ms, ..Config::usual(CLUSTER) };
-        let mut seed = 1;
-        let replica = Replica::start(config, &mut Turn { now: Timestamp(NOW_MS), chance: &mut || draw(&mut seed) });
-        let mut driven = Driven { replica: replica.expect("the configuration is within bounds").0, seed };
+        let mut rng = Rng::new(1);
+        let replica = Replica::start(config, &mut Turn { now: Timestamp(NOW_MS), chance: &mut || rng.next_u64() });
+        let mut driven = Driven { replica: replica.expect("the configuration is within bounds").0, rng };
         let woken = driven.call(NOW_MS, |replica, turn| replica.wake(Timestamp(NOW_MS + 600_000), turn));
         (driven, woken)
     }

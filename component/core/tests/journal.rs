@@ -12,7 +12,8 @@ use dayfly_core::http::Request;
 use dayfly_core::replica::Replica;
 use dayfly_core::store::Store;
 use dayfly_core::time::Timestamp;
-use life::{BEGIN, CLUSTER, Life, draw};
+use dayfly_host::Rng;
+use life::{BEGIN, CLUSTER, Life};
 use serde_json::{Value, json};
 
 const NAMES: [&str; 2] = ["a", "b"];
@@ -82,7 +83,7 @@ struct Pair {
     stored: [Store; 2],
     /// A decrement that each replica is getting a lease for.
     parked: [Option<Request>; 2],
-    rng: u64,
+    rng: Rng,
     now: u64,
 }
 
@@ -91,7 +92,8 @@ impl Pair {
         let config = Config { bootstrap_ms: 0, retention_ms: 4_000, skew_ms: 100, ..Config::usual(CLUSTER) };
         let lives = [0, 1].map(|index| Life::with(NAMES[index], config.clone(), 2 * seed + index as u64));
         let stored = [Store::new(), Store::new()];
-        let mut pair = Self { lives, inboxes: Default::default(), stored, parked: [None, None], rng: seed, now: 0 };
+        let mut pair =
+            Self { lives, inboxes: Default::default(), stored, parked: [None, None], rng: Rng::new(seed), now: 0 };
         for index in 0..2 {
             let effects = pair.lives[index].call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 60_000), turn));
             pair.publish(index, effects);
@@ -189,7 +191,7 @@ impl Pair {
     }
 
     fn below(&mut self, bound: u64) -> u64 {
-        draw(&mut self.rng) % bound
+        self.rng.next_u64() % bound
     }
 }
 

@@ -283,7 +283,7 @@ fn clones_of_an_instance_use_other_nonces() {
     let mut nonces = std::collections::BTreeSet::new();
     for host in 0..10 {
         let mut clone = sealed(Life::start("a", 32, 1), 'k');
-        clone.chance = host;
+        clone.chance = dayfly_host::Rng::new(host);
         for at in 0..100 {
             let frame =
                 clone.ask(at, "POST", "/v1/data/gcounter/k", r#"{"increment":1}"#).effects.frames.remove(0).body;

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use dayfly_core::config::Config;
 use dayfly_core::http::Request;
 use dayfly_core::time::Timestamp;
-use life::{BEGIN, CLUSTER, Life, bodies, draw};
+use dayfly_host::Rng;
+use life::{BEGIN, CLUSTER, Life, bodies};
 use serde_json::{Value, json};
 
 fn awake(mut life: Life) -> Life {
@@ -123,11 +124,11 @@ fn step(step: &Value, mut rows: Vec<Value>, of: &dyn Fn(&Value) -> Vec<Value>) -
     }
 }
 
-struct Dice(u64);
+struct Dice(Rng);
 
 impl Dice {
     fn below(&mut self, end: usize) -> usize {
-        draw(&mut self.0) as usize % end
+        self.0.next_u64() as usize % end
     }
 
     fn pick<T: Clone>(&mut self, all: &[T]) -> T {
@@ -204,7 +205,7 @@ fn sorted(value: Value) -> Vec<String> {
 fn views_equal_the_model_under_random_changes() {
     let (mut compared, mut with_rows) = (0, 0);
     for seed in 0..150 {
-        let mut dice = Dice(seed);
+        let mut dice = Dice(Rng::new(seed));
         let mut lives = [awake(Life::start("one", 32, seed)), awake(Life::start("two", 32, !seed))];
         let (mut under_way, mut views) = ([Vec::new(), Vec::new()], Vec::new());
         for at in (1..60).map(|step| step * 100) {

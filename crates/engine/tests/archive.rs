@@ -15,9 +15,10 @@ use dayfly_engine::{
     Bus, BusConfig, Chance, Confirm, DirectoryVault, Limits, Objects, Replica, ReplicaOptions, Runtime, SystemWorld,
     Vault, VaultError,
 };
+use dayfly_test_support::poll::eventually;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 const VISITS: &str = "/v1/data/gcounter/visits";
 
@@ -163,14 +164,6 @@ async fn stored_visits(store: &Store) -> Option<u64> {
     visits(&start(&copy).await).await
 }
 
-async fn until(what: &str, holds: impl AsyncFn() -> bool) {
-    let end = Instant::now() + Duration::from_secs(60);
-    while !holds().await {
-        assert!(Instant::now() < end, "{what}");
-        sleep(Duration::from_millis(10)).await;
-    }
-}
-
 #[tokio::test]
 async fn at_every_step_of_saves_and_merges_the_store_has_all_that_was_confirmed() {
     let store = Arc::new(Store::default());
@@ -284,7 +277,7 @@ async fn a_trigger_write_is_stored_before_a_read_or_a_watch_reveals_it() {
         assert_eq!(write(&replica, "/v1/data/gcounter/shown", json!({"increment": 1})).await, 200);
         match &mut watched {
             Some(watched) => while watched.next().await.expect("it lives").status != 200 {},
-            None => until("the trigger fires", async || visits(&replica).await == Some(1)).await,
+            None => eventually("the trigger fires", async || visits(&replica).await == Some(1)).await,
         }
         // The value would not show a loss, since the successor would fire the trigger again. It
         // would do that as another writer, so the state digest does.
@@ -329,7 +322,7 @@ async fn a_replica_that_is_frozen_in_a_merge_for_longer_than_the_retention_loses
     }
     store.state().held = Some("claim");
     let replica = start_with(&store, |options| options.config.retention_ms = 2_000).await;
-    until("it begins to merge", async || store.state().waited > 0).await;
+    eventually("it begins to merge", async || store.state().waited > 0).await;
     assert!(replica.suspend().await, "the freeze does not wait for ever");
     store.state().held = None;
     sleep(Duration::from_millis(2_100)).await;
@@ -370,7 +363,7 @@ async fn a_store_that_was_emptied_is_filled_again() {
     assert_eq!(visits(&replica).await, Some(1));
     store.state().content.clear();
     assert_eq!(increment(&replica).await, 200);
-    until("all is stored", async || stored_visits(&store).await == Some(2)).await;
+    eventually("all is stored", async || stored_visits(&store).await == Some(2)).await;
 }
 
 /// Has six replicas count and die, and waits until their successor has folded them and their parts are gone.
@@ -389,7 +382,7 @@ async fn fold(store: &Arc<Store>, vault: Option<DirectoryVault>, keys: impl Fn()
     assert_eq!(dead.len(), 6);
     let successor = start_with(store, hurried).await;
     // The sum may stay with one of them.
-    until("their parts are gone", async || {
+    eventually("their parts are gone", async || {
         assert_eq!(visits(&successor).await, Some(6));
         let left = keys();
         dead.iter().filter(|key| left.contains(key)).count() <= 1

@@ -227,20 +227,19 @@ mod tests {
     use std::pin::{Pin, pin};
     use std::task::Poll;
 
-    use dayfly_engine::{Bus, BusConfig, Limits, ReplicaOptions, Runtime, usual_config};
+    use dayfly_engine::{Bus, BusConfig, Lease, Limits, ReplicaOptions, Runtime, usual_config};
     use dayfly_test_support::poll::TIMEOUT;
 
     use super::*;
     use crate::platform::Mortality;
 
     async fn founded(concurrency: usize, replicas_max: usize, mortality: Option<Mortality>) -> Arc<LocalPlatform> {
-        let config = usual_config("local");
+        let mut options = ReplicaOptions::standing(usual_config("local"));
+        if mortality.is_some() {
+            options.lease = Lease::Invoked { awake_ms: 1_000, quiet_ms: Some(100) };
+        }
         let settings = Settings {
-            options: if mortality.is_some() {
-                ReplicaOptions::ephemeral(config)
-            } else {
-                ReplicaOptions::standing(config)
-            },
+            options,
             regions: vec![Region { name: "local".to_owned(), number: 1 }],
             founds: true,
             name_mark: String::new(),

@@ -21,3 +21,19 @@ pub fn await_that(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result
     }
     Ok(())
 }
+
+/// Like [`await_that`], but panics with a description of the last state.
+#[track_caller]
+pub fn wait_for(mut holds: impl FnMut() -> bool, instead: impl Fn() -> String) {
+    assert!(await_that("", || Ok(holds())).is_ok(), "not within {TIMEOUT:?}: {}", instead());
+}
+
+/// Like [`await_that`] for async tests. Panics on a timeout.
+#[cfg(feature = "tokio")]
+pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let until = Instant::now() + TIMEOUT;
+    while !holds().await {
+        assert!(Instant::now() < until, "not within {TIMEOUT:?}: {what}");
+        tokio::time::sleep(POLL / 5).await;
+    }
+}

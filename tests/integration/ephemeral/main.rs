@@ -9,6 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use dayfly_test_support::poll::TIMEOUT;
 use dayfly_tests::client::Client;
 use dayfly_tests::package_index::{changes, generate, operations};
 use dayfly_tests::plain::Plain;
@@ -25,8 +26,6 @@ const PAUSE: Duration = Duration::from_millis(100);
 const MARK: &str = "loaded/ephemeral";
 /// The mean life of a replica; none lives longer than three times that.
 const MEAN_LIFE_SECONDS: f64 = 2.0;
-/// How long the state may take to be read as expected once the load is in.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 #[test]
 fn a_load_outlives_every_replica() {
@@ -102,7 +101,7 @@ fn is_gone(program: &Program, name: &str) -> Result<bool> {
 /// Reads until the state is the expected one. A replica that is being filled, or that has just been thawed, may not know
 /// everything yet.
 fn until_equal(expected: &Plain, url: &str) -> Result<()> {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
         let differences = expected.differences(&mut Client::new(url)?, 5);
         if differences.as_ref().is_ok_and(Vec::is_empty) {
@@ -117,7 +116,7 @@ fn until_equal(expected: &Plain, url: &str) -> Result<()> {
 fn read_from_replicas(program: &Program, expected: &Plain) -> Result<usize> {
     let mut roots = BTreeSet::new();
     let mut read = BTreeSet::new();
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while read.len() < 4 && Instant::now() < until {
         for name in program.members()? {
             let client = &mut Client::new(&format!("{}/replicas/{name}", program.url()))?;

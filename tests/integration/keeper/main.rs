@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::{Answer, Request};
+use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
 use dayfly_tests::client::Client;
 use dayfly_tests::node::{Node, fresh_cluster, settle};
@@ -19,8 +20,6 @@ use dayfly_tests::platform::{Front, Platform, Settings};
 use dayfly_tests::process::program_file;
 use serde_json::{Value, json};
 
-/// How long anything that is awaited may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(100);
 /// How many replicas are kept.
 const KEPT: usize = 4;
@@ -220,7 +219,7 @@ fn functions_and_native_replicas_are_one_cluster() -> Result<()> {
     ensure!(asked.iter().map(String::as_str).collect::<BTreeSet<_>>() == replicas, "{asked:?} of {replicas:?}");
 
     await_that("all agree", || {
-        let root = json!(settle(&nodes.iter().collect::<Vec<_>>(), PATIENCE)?);
+        let root = json!(settle(&nodes.iter().collect::<Vec<_>>(), TIMEOUT)?);
         let woken = wake_all()?;
         platform.await_idle()?;
         Ok(woken.iter().all(|answer| answer["complete"] == true && answer["root"] == root))

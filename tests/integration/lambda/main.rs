@@ -10,15 +10,13 @@ use base64::engine::general_purpose::STANDARD;
 use dayfly_conformance::http::Request;
 use dayfly_engine::world::system_now_ms;
 use dayfly_engine::{AmqpBroker, AmqpConfig, Attachment, Broker, LinkEvent};
+use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
 use dayfly_test_support::throttle::hand_on_from;
 use dayfly_tests::control::control;
 use dayfly_tests::function::{Function, Outcome, read_answer, tokio};
 use dayfly_tests::node::{Node, broker_url, fresh_cluster};
 use serde_json::{Value, json};
-
-/// How long anything that is awaited may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The connections of a cluster that the broker has open, by their ports.
 fn connections(cluster: &str) -> Result<Vec<String>> {
@@ -46,7 +44,7 @@ fn await_told_awake(witness: &Node, replica: &str, until: u64) -> Result<()> {
 
 /// Wakes it until it has the whole database.
 fn fill(function: &Function) -> Result<Value> {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
         let woken = function.wake(3.0)?;
         if woken["complete"] == true {

@@ -6,13 +6,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use dayfly_conformance::http::Request;
+use dayfly_test_support::poll::TIMEOUT;
 use dayfly_tests::function::{read_answer, url_event};
 use dayfly_tests::node::{Node, fresh_cluster};
 use dayfly_tests::watch::{Emulator, function, json_of};
 use serde_json::json;
 
-/// How long anything that is awaited may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);
 
 fn run(test: impl FnOnce() -> Result<()>) {
@@ -55,7 +54,7 @@ fn a_packaged_function_and_a_native_replica_are_one_cluster() {
         emulator.wake(&function(1))?;
         let written = emulator.ask_url(&function(1), "POST", "/v1/data/orset/tags", r#"{"add":["lambda"]}"#)?;
         json_of(&written)?;
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let read = node.client()?.get("/v1/data/orset/tags")?;
             if read.status == 200 && json_of(&read)?["value"] == json!(["lambda"]) {

@@ -269,22 +269,34 @@ fn restart() -> Result<()> {
         nodes[0].await_ready()?;
     }
     nodes.iter().try_for_each(Node::await_ready)?;
-    let ends = AtomicBool::new(false);
-    let answers = thread::scope(|scope| -> Result<Vec<(u64, u64)>> {
-        let ends = &ends;
-        let writers: Vec<_> = nodes.iter().map(|node| scope.spawn(move || increments(node, ends))).collect();
-        thread::sleep(Duration::from_secs(2));
+    let total = || -> Result<u64> {
+        let body: Value = serde_json::from_slice(&nodes[0].client()?.get("/v1/data/gcounter/k")?.body)?;
+        Ok(body["value"].as_u64().unwrap_or(0))
+    };
+    let await_more_writes = || {
+        let before = total()?;
+        await_that("the writers make progress", || Ok(total()? > before + 200))
+    };
+    let outage = || {
+        await_more_writes()?;
         control(&["stop_app"])?;
         thread::sleep(Duration::from_secs(3));
         // It is read while the broker is away.
         let answer = nodes[0].client()?.get("/v1/data/gcounter/k")?;
         ensure!(answer.status == 200, "a read without a broker: {}", answer.status);
         control(&["start_app"])?;
-        thread::sleep(Duration::from_secs(5));
+        nodes.iter().try_for_each(Node::await_ready)?;
+        await_more_writes()
+    };
+    let ends = AtomicBool::new(false);
+    let answers = thread::scope(|scope| -> Result<Vec<(u64, u64)>> {
+        let ends = &ends;
+        let writers: Vec<_> = nodes.iter().map(|node| scope.spawn(move || increments(node, ends))).collect();
+        let outcome = outage();
         ends.store(true, Ordering::Relaxed);
+        outcome?;
         writers.into_iter().map(|writer| writer.join().expect("no writer panics")).collect()
     });
-    ends.store(true, Ordering::Relaxed);
     let answers = answers?;
     let confirmed: u64 = answers.iter().map(|(confirmed, _)| confirmed).sum();
     let unconfirmed: u64 = answers.iter().map(|(_, unconfirmed)| unconfirmed).sum();

@@ -9,12 +9,13 @@ use std::net::TcpStream;
 
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::Answer;
+use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
 use dayfly_tests::application::{Application, Platform, StateFolder};
 use dayfly_tests::node::{Node, fresh_cluster};
 use serde_json::{Value, json};
 
-use super::{PATIENCE, by_line, line_to_broker};
+use super::{by_line, line_to_broker};
 
 const ADS: &str = "/v1/data/orset/ads";
 const SHOWN: &str = "/v1/data/gcounter/shown";
@@ -109,7 +110,7 @@ fn a_write_of_a_peer_is_stored_before_a_stream_reveals_it() -> Result<()> {
         let (node, application) = (deployment.node()?, deployment.start("128")?);
         let address = application.url().trim_start_matches("http://");
         let mut stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         write!(stream, "GET {SHOWN} HTTP/1.1\r\nhost: {address}\r\naccept: text/event-stream\r\n\r\n")?;
         let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
         ensure!(lines.any(|line| line.starts_with("data:")), "the stream did not begin");

@@ -14,15 +14,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::Answer;
+use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
 use dayfly_test_support::throttle::Line;
 use dayfly_tests::application::{Application, Platform, StateFolder, broker_address};
 use dayfly_tests::control::queues;
 use dayfly_tests::node::{Node, broker_url, fresh_cluster};
 use serde_json::{Value, json};
-
-/// How long clusters may take to settle on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 fn start(cluster: &str, state: &StateFolder, variables: &[(&str, &str)]) -> Result<Application> {
     Application::start(Platform::Ours, cluster, state, variables)
@@ -61,7 +59,7 @@ fn inboxes(cluster: &str) -> Result<Vec<String>> {
 
 /// Lingers with all until they and the nodes agree; gives the root.
 fn settle(applications: &[&Application], nodes: &[&Node]) -> Result<String> {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
         let lines: Vec<Value> = thread::scope(|scope| {
             let lingering: Vec<_> = applications.iter().map(|one| scope.spawn(|| one.linger(1))).collect();
@@ -105,7 +103,7 @@ fn an_application_tells_changes_as_they_come() -> Result<()> {
 
     let address = application.url().trim_start_matches("http://").trim_end_matches('/').to_owned();
     let mut stream = TcpStream::connect(&address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     write!(stream, "GET {path} HTTP/1.1\r\nhost: {address}\r\naccept: text/event-stream\r\n\r\n")?;
     let mut lines = BufReader::new(stream).lines();
     let mut told = |value: &str| lines.by_ref().find(|line| line.as_ref().is_ok_and(|line| line.contains(value)));

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use dayfly_spin_emulator::Shelf;
 use dayfly_test_support::ScratchPath;
+use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
 use dayfly_tests::application::{Application, Platform, StateFolder};
 use dayfly_tests::client::Client;
@@ -20,8 +21,6 @@ use crate::fixture::{Fixture, copy};
 use crate::s3::{self, S3};
 use crate::stream;
 
-/// How long replicas may take to agree on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(50);
 
 /// A folder that goes when it is dropped.
@@ -81,7 +80,7 @@ pub fn folded(fixture: &Fixture, moment: Moment) -> Result<()> {
     }
     let entries = |program: &Program| status(program.url()).map(|status| status.entries - status.folding.entries);
     // Old state waits twelve retentions for later state to come back.
-    let (before, until) = (entries(&program)?, Instant::now() + 4 * PATIENCE);
+    let (before, until) = (entries(&program)?, Instant::now() + 4 * TIMEOUT);
     while entries(&program)? >= before {
         ensure!(Instant::now() < until, "nothing is folded: {:?}", status(program.url())?);
         std::thread::sleep(10 * POLL);
@@ -99,7 +98,7 @@ fn status(url: &str) -> Result<Status> {
 }
 
 fn await_agreement(urls: &[String]) -> Result<()> {
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     loop {
         let statuses: Vec<Status> = urls.iter().map(|url| status(url)).collect::<Result<_>>()?;
         if statuses.iter().all(|status| status.is_done() && status.root == statuses[0].root) {

@@ -11,6 +11,7 @@ use dayfly_core::frame::{Body, Frame, Want};
 use dayfly_engine::contract::{Config, Request, Response};
 use dayfly_engine::world::system_now_ms;
 use dayfly_engine::{Lease, MemoryVault, Phase, Replica, ReplicaOptions, SystemWorld, usual_config};
+use dayfly_test_support::poll::TIMEOUT;
 use dayfly_tests::gate::Gate;
 use dayfly_tests::status::{Combining, Log};
 use serde::Deserialize;
@@ -18,8 +19,6 @@ use serde_json::Value;
 
 use crate::earlier::Earlier;
 
-/// How long anything that is awaited may take on a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);
 const CLUSTER: &str = "upgrade";
 const INBOX_BYTES: usize = 64 << 20;
@@ -134,11 +133,11 @@ impl<'e> Cluster<'e> {
         let mut options = ReplicaOptions::standing(config);
         options.lease = Lease::Standing { lease_ms: LEASE_MS };
         options.vault = vault.map(|vault| vault as Arc<_>);
-        options.confirm_ms = PATIENCE.as_millis() as u64;
+        options.confirm_ms = TIMEOUT.as_millis() as u64;
         let runtime = self.earlier.runtime(side)?;
         let replica = Replica::start(&runtime, Arc::new(self.gate.clone()), SystemWorld, options).await?;
         self.living.insert(name.clone(), Living { side, replica: replica.clone(), awake: true });
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let status = self.status(&name).await?;
             if status.complete {
@@ -216,7 +215,7 @@ impl<'e> Cluster<'e> {
 
     /// Waits until a replica has written so many snapshots into the log.
     pub async fn await_snapshots(&self, replica: &Replica, wanted: u64) -> Result<()> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let log = self.status(replica.name()).await?.log;
             if log.written >= wanted {
@@ -234,7 +233,7 @@ impl<'e> Cluster<'e> {
 
     /// Waits until all that are awake have nothing left to do and are equal, and gives what each shows, which is the same.
     pub async fn settle(&self) -> Result<Contents> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         let awake = self.awake();
         loop {
             let mut told = Vec::new();
@@ -265,7 +264,7 @@ impl<'e> Cluster<'e> {
         let living = self.living.iter().filter(|(_, living)| living.awake);
         let expected: BTreeSet<&str> = living.map(|(name, _)| name.as_str()).collect();
         for replica in self.awake() {
-            let until = Instant::now() + PATIENCE;
+            let until = Instant::now() + TIMEOUT;
             loop {
                 let body = get(&replica, "/v1/members").await?;
                 let members = body["members"].as_array().context("no members")?;
@@ -382,7 +381,7 @@ pub async fn get(replica: &Replica, path: &str) -> Result<Value> {
 
 async fn body(replica: &Replica, request: Request) -> Result<Value> {
     let path = request.path.clone();
-    let response = tokio::time::timeout(PATIENCE, replica.invoke(request)).await.with_context(|| path.clone())??;
+    let response = tokio::time::timeout(TIMEOUT, replica.invoke(request)).await.with_context(|| path.clone())??;
     let text = String::from_utf8_lossy(&response.body);
     ensure!(response.status == 200, "{}: {path}: {} {text}", replica.name(), response.status);
     serde_json::from_str(&text).with_context(|| format!("{path}: {text}"))

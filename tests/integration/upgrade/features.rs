@@ -8,9 +8,10 @@ use anyhow::{Context, Result, bail, ensure};
 use dayfly_engine::Replica;
 use dayfly_engine::contract::{Config, Request, Response};
 use dayfly_engine::world::system_now_ms;
+use dayfly_test_support::poll::TIMEOUT;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Contents, PATIENCE, Side, config, get, header, post};
+use crate::cluster::{Cluster, Contents, Side, config, get, header, post};
 use crate::earlier::Earlier;
 use crate::stories::play;
 
@@ -191,7 +192,7 @@ pub fn folding(earlier: &Earlier) -> Result<()> {
         let increment = json!([{ "type": "gcounter", "key": "hits", "increment": 1, "expires_in": 3_600 }]);
         let first = keyed("first", &increment);
         send(&old, &first).await?;
-        let (mut total, timeout) = (1_u64, Instant::now() + 3 * PATIENCE);
+        let (mut total, timeout) = (1_u64, Instant::now() + 3 * TIMEOUT);
         while get(&new, "/v1/status").await?["folding"]["folded"] == 0 {
             ensure!(Instant::now() < timeout, "nothing was folded: {}", get(&new, "/v1/status").await?);
             send(if total % 2 == 0 { &old } else { &new }, &batch(&increment)).await?;
@@ -374,7 +375,7 @@ fn keyed(key: &str, operations: &Value) -> Request {
 
 /// Sends a request, repeats it while the replica is not ready for it, and requires success.
 async fn send(replica: &Replica, request: &Request) -> Result<Response> {
-    let timeout = Instant::now() + PATIENCE;
+    let timeout = Instant::now() + TIMEOUT;
     loop {
         let response = replica.invoke(request.clone()).await?;
         if response.status < 300 {
@@ -389,7 +390,7 @@ async fn send(replica: &Replica, request: &Request) -> Result<Response> {
 
 /// Waits until one member of the response to a read has this value.
 async fn await_member(replica: &Replica, path: &str, member: &str, expected: &Value) -> Result<()> {
-    let timeout = Instant::now() + PATIENCE;
+    let timeout = Instant::now() + TIMEOUT;
     loop {
         let body = get(replica, path).await?;
         if body[member] == *expected {

@@ -13,11 +13,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use dayfly_engine::Replica;
 use dayfly_engine::contract::Request;
+use dayfly_test_support::poll::TIMEOUT;
 use serde_json::{Value, json};
 use tokio::sync::RwLock;
 use tokio::task::JoinHandle;
 
-use crate::cluster::{Contents, PATIENCE, header, post};
+use crate::cluster::{Contents, header, post};
 
 /// How many clients write at once.
 const CLIENTS: u64 = 3;
@@ -197,7 +198,7 @@ impl Client {
     /// Sends a round's batch to the replicas in turn until one accepts it, and returns that turn.
     async fn send(&mut self, targets: &Targets, round: u64, mut turn: u64) -> Result<u64> {
         let request = self.request(round);
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let targets = targets.0.read().await;
             ensure!(!targets.is_empty(), "there is nobody to write to");

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use anyhow::{Result, ensure};
 use dayfly_engine::contract::Config;
 use dayfly_engine::{Bus, BusConfig, Confirm, Replica, ReplicaOptions, SystemWorld, usual_config};
+use dayfly_test_support::poll::TIMEOUT;
 use dayfly_tests::objects::MemoryObjects;
 use serde_json::{Value, json};
 
-use crate::cluster::{PATIENCE, Side, get, post};
+use crate::cluster::{Side, get, post};
 use crate::earlier::Earlier;
 use crate::stories::play;
 
@@ -44,7 +45,7 @@ pub fn shared_bucket(earlier: &Earlier) -> Result<()> {
 async fn start(earlier: &Earlier, side: Side, bucket: &Arc<MemoryObjects>) -> Result<Replica> {
     let mut options = ReplicaOptions::standing(Config { bootstrap_ms: 0, ..usual_config("upgrade") });
     options.objects = Some(bucket.clone());
-    (options.confirm, options.confirm_ms, options.save_every_ms) = (Confirm::Stored, PATIENCE.as_millis() as u64, 0);
+    (options.confirm, options.confirm_ms, options.save_every_ms) = (Confirm::Stored, TIMEOUT.as_millis() as u64, 0);
     Ok(Replica::start(&earlier.runtime(side)?, Arc::new(Bus::new(BusConfig::default())), SystemWorld, options).await?)
 }
 

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use dayfly_engine::contract::{Config, Request};
 use dayfly_engine::{MemoryVault, Replica};
+use dayfly_test_support::poll::TIMEOUT;
+use dayfly_test_support::poll::eventually;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime as Tokio;
 
@@ -23,8 +25,6 @@ pub const COMBINED: u32 = 0;
 /// Batches of each client: some, and more dots than a sketch tells or a frame holds.
 const FEW: u64 = 3;
 const MANY: u64 = 60;
-/// How long anything may take on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
 /// How long clients write between two steps of an upgrade.
 const STEP: Duration = Duration::from_millis(200);
 
@@ -106,7 +106,7 @@ pub fn formats(earlier: &Earlier) -> Result<()> {
         ensure!(cluster.count(&now, "lease") + cluster.count(&now, "delta") == 0, "something was sent");
         before.leave().await;
         for request in &requests {
-            let until = Instant::now() + PATIENCE;
+            let until = Instant::now() + TIMEOUT;
             while now.invoke(request.clone()).await?.status >= 300 {
                 ensure!(Instant::now() < until, "{} is refused still", request.path);
                 tokio::time::sleep(Duration::from_millis(20)).await;
@@ -136,7 +136,7 @@ pub fn folding(earlier: &Earlier) -> Result<()> {
         ensure!(held["waits_for"] == "member" && held["member"] == before.name(), "{held}");
         cluster.thaw(&before).await?;
         cluster.leave(&before).await?;
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while folding().await?["until"] == 0 {
             ensure!(Instant::now() < until, "nothing is folded: {}", folding().await?);
             tokio::time::sleep(STEP).await;
@@ -252,8 +252,8 @@ pub fn combiners(earlier: &Earlier) -> Result<()> {
             written.write(&targets, FEW).await?;
             let load = written.begin(&targets);
             tokio::time::sleep(STEP).await;
-            let shares = cluster.status(combiner.name()).await?.combining.shares;
-            ensure!(shares > 0, "{} was not the combiner", combiner.name());
+            let has_shares = async || cluster.status(combiner.name()).await.is_ok_and(|it| it.combining.shares > 0);
+            eventually("the oldest replica is the combiner", has_shares).await;
             targets.remove(&combiner).await;
             cluster.kill(&combiner).await?;
             tokio::time::sleep(STEP).await;

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use dayfly_core::cell::DataType;
+use dayfly_test_support::poll::TIMEOUT;
 use serde_json::Value;
 
 use super::client::{Tally, count};
@@ -23,8 +24,6 @@ use crate::client::Client;
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// How long a client waits before it follows again, as browsers are told to.
 const RETRY: Duration = Duration::from_secs(1);
-/// How long it may take to have the last value once nobody is troubled any more.
-const PATIENCE: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(20);
 
 /// A client that follows the counter that all write to.
@@ -71,7 +70,7 @@ impl Watcher {
         let url = fleet.native(0).node.as_ref().context("the first native replica is never ended")?.url().to_owned();
         let answer = Client::new(&url)?.get(&path(fleet.generation()))?;
         let expected = if answer.status == 404 { Value::Null } else { answer.value()? };
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let state = self.state();
             let value = state.last.as_ref().map(|(_, value)| value);

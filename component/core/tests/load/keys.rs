@@ -1,10 +1,10 @@
 //! Idempotency records follow the number of active clients. `DAYFLY_WRITES` sets the size of a run.
 
 use dayfly_core::config::{Config, KeyLimits};
+use dayfly_host::Rng;
 use serde_json::json;
 
 use crate::cluster::{Cluster, config, json_of, request};
-use crate::life::draw;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
@@ -18,12 +18,12 @@ fn increment(cluster: &mut Cluster, counter: u64, headers: &[(&str, &str)]) -> (
 /// fifth of them with that at the end.
 fn assert_store_does_not_grow(duration_ms: u64, key_of: impl Fn(u64) -> String) {
     let writes: u64 = std::env::var("DAYFLY_WRITES").map_or(200_000, |text| text.parse().expect("it is a number"));
-    let (mut cluster, mut random, mut sizes) = (Cluster::new(1, &config()), 1, Vec::new());
+    let (mut cluster, mut random, mut sizes) = (Cluster::new(1, &config()), Rng::new(1), Vec::new());
     let start = cluster.now;
     for number in 1..=writes {
         cluster.pass(start + number * duration_ms / writes - cluster.now);
         let (status, body) =
-            increment(&mut cluster, draw(&mut random) % 1_000, &[("idempotency-key", &key_of(number))]);
+            increment(&mut cluster, random.next_u64() % 1_000, &[("idempotency-key", &key_of(number))]);
         assert_eq!(status, 200, "write {number}: {body}");
         sizes.extend((number % (writes / 5) == 0).then(|| cluster.replica(0).store().bytes()));
     }

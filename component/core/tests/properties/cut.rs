@@ -6,10 +6,11 @@ use dayfly_core::chunk::Chunk;
 use dayfly_core::dot::{Dot, Seq, WriterId};
 use dayfly_core::intervals::DotSet;
 use dayfly_core::store::{Piece, Range, Store};
+use dayfly_host::Rng;
 use proptest::prelude::*;
 
 use crate::contents::{Contents, whole};
-use crate::execution::{Chance, Execution};
+use crate::execution::{Execution, Sample};
 use crate::history::{REPLICAS, any_history, fill_bytes};
 use crate::reconcile::check_tiling;
 
@@ -17,18 +18,18 @@ use crate::reconcile::check_tiling;
 const SURPLUS_BYTES: usize = 64;
 
 /// A range whose ends are near dots that exist, or at the ends of all.
-fn range(store: &Store, chance: &mut Chance) -> Range {
+fn range(store: &Store, rng: &mut Rng) -> Range {
     let dots: Vec<Dot> = Contents::of(store).dots().collect();
-    let mut end = || match chance.below(4) {
-        0 => [Range::ALL.low, Range::ALL.high][chance.below(2)],
+    let mut end = || match rng.index(4) {
+        0 => [Range::ALL.low, Range::ALL.high][rng.index(2)],
         _ if dots.is_empty() => Range::ALL.low,
         1 => {
-            let writer = dots[chance.below(dots.len())].writer;
-            [Dot { writer, seq: Seq(0) }, Dot { writer: WriterId(writer.0 + 1), seq: Seq(0) }][chance.below(2)]
+            let writer = dots[rng.index(dots.len())].writer;
+            [Dot { writer, seq: Seq(0) }, Dot { writer: WriterId(writer.0 + 1), seq: Seq(0) }][rng.index(2)]
         }
         _ => {
-            let dot = dots[chance.below(dots.len())];
-            Dot { seq: Seq(dot.seq.0 + chance.below(2) as u64), ..dot }
+            let dot = dots[rng.index(dots.len())];
+            Dot { seq: Seq(dot.seq.0 + rng.index(2) as u64), ..dot }
         }
     };
     let (one, other) = (end(), end());
@@ -37,16 +38,16 @@ fn range(store: &Store, chance: &mut Chance) -> Range {
 }
 
 /// Some dots that the store has seen, some that only others have, and one that nobody has.
-fn only(execution: &Execution, chance: &mut Chance) -> DotSet {
+fn only(execution: &Execution, rng: &mut Rng) -> DotSet {
     let dots: BTreeSet<Dot> =
         execution.peers.iter().flat_map(|peer| Contents::of(&peer.store).dots().collect::<Vec<_>>()).collect();
     let mut set = DotSet::default();
     for dot in dots {
-        if chance.below(2) == 0 {
+        if rng.index(2) == 0 {
             set.insert(dot);
         }
     }
-    set.insert(Dot { writer: WriterId(chance.draw().into()), seq: Seq(7) });
+    set.insert(Dot { writer: WriterId(rng.next_u64().into()), seq: Seq(7) });
     set
 }
 
@@ -58,9 +59,9 @@ proptest! {
         history in any_history(), from in 0..REPLICAS, fill in fill_bytes(), seed in any::<u64>(), all in any::<bool>(),
     ) {
         let execution = Execution::of(&history);
-        let mut chance = Chance::new(seed);
+        let mut rng = Rng::new(seed);
         let store = &execution.peers[from].store;
-        let (range, only) = (range(store, &mut chance), (!all).then(|| only(&execution, &mut chance)));
+        let (range, only) = (range(store, &mut rng), (!all).then(|| only(&execution, &mut rng)));
         let contents = Contents::of(store);
         let pieces: Vec<Piece> = store.walk_down(range, only.as_ref(), fill).collect();
         let covers: Vec<Range> = pieces.iter().rev().map(|piece| piece.covers).collect();
@@ -83,7 +84,7 @@ proptest! {
         history in any_history(), from in 0..REPLICAS, to in 0..REPLICAS, fill in fill_bytes(), seed in any::<u64>(),
     ) {
         let execution = Execution::of(&history);
-        let mut chance = Chance::new(seed);
+        let mut rng = Rng::new(seed);
         let source = &execution.peers[from].store;
         let target = whole(&execution.peers[to].store);
         let mut expected = Store::new();
@@ -92,8 +93,8 @@ proptest! {
         let mut store = Store::new();
         store.join(&target);
         let mut rest: Vec<Range> = Vec::new();
-        for piece in chance.shuffled(source.walk_down(Range::ALL, None, fill)) {
-            if chance.below(4) == 0 {
+        for piece in rng.shuffled(source.walk_down(Range::ALL, None, fill)) {
+            if rng.index(4) == 0 {
                 // Lost. Its range is asked for again, in smaller pieces.
                 rest.push(piece.covers);
             } else {
@@ -123,7 +124,7 @@ proptest! {
         expected.join(&whole(source));
         let (mut store, mut removals) = (Store::new(), DotSet::default());
         store.join(&target);
-        for piece in Chance::new(seed).shuffled(source.walk_down(Range::ALL, None, fill)) {
+        for piece in Rng::new(seed).shuffled(source.walk_down(Range::ALL, None, fill)) {
             prop_assert_eq!(store.join_piece(&piece.chunk, &mut removals).removed, 0);
             let now = Contents::of(&store);
             prop_assert!(before.entries.keys().all(|dot| now.entries.contains_key(dot)));
@@ -137,13 +138,13 @@ proptest! {
     fn two_sets_of_dots_make_the_whole(history in any_history(), from in 0..REPLICAS, seed in any::<u64>()) {
         let execution = Execution::of(&history);
         let source = &execution.peers[from].store;
-        let mut chance = Chance::new(seed);
+        let mut rng = Rng::new(seed);
         let mut halves = [DotSet::default(), DotSet::default()];
         for dot in Contents::of(source).dots() {
-            halves[chance.below(2)].insert(dot);
+            halves[rng.index(2)].insert(dot);
         }
         let mut store = Store::new();
-        for half in chance.shuffled(&halves) {
+        for half in rng.shuffled(&halves) {
             store.join(&source.extract(half));
         }
         prop_assert_eq!(Contents::of(&store), Contents::of(source));

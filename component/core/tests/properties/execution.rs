@@ -17,32 +17,27 @@ use crate::history::{Keyed, Part, REPLICAS, Step, Way};
 use crate::reconcile;
 
 /// Draws orders that proptest need not shrink.
-#[derive(Clone, Debug)]
-pub struct Chance(Rng);
+pub trait Sample {
+    fn index(&mut self, len: usize) -> usize;
 
-impl Chance {
-    pub fn new(seed: u64) -> Self {
-        Self(Rng::new(seed))
+    /// Returns the items in a random order, about every third of them twice.
+    fn shuffled<T: Clone>(&mut self, items: impl IntoIterator<Item = T>) -> Vec<T>;
+}
+
+impl Sample for Rng {
+    fn index(&mut self, len: usize) -> usize {
+        (self.next_u64() % len as u64) as usize
     }
 
-    pub fn draw(&mut self) -> u64 {
-        self.0.next_u64()
-    }
-
-    pub fn below(&mut self, bound: usize) -> usize {
-        (self.draw() % bound as u64) as usize
-    }
-
-    /// The items in some order, about every third of them twice.
-    pub fn shuffled<T: Clone>(&mut self, items: impl IntoIterator<Item = T>) -> Vec<T> {
+    fn shuffled<T: Clone>(&mut self, items: impl IntoIterator<Item = T>) -> Vec<T> {
         let mut items: Vec<T> = items.into_iter().collect();
         for at in 0..items.len() {
-            if self.below(3) == 0 {
+            if self.index(3) == 0 {
                 items.push(items[at].clone());
             }
         }
         for at in (1..items.len()).rev() {
-            items.swap(at, self.below(at + 1));
+            items.swap(at, self.index(at + 1));
         }
         items
     }
@@ -61,7 +56,7 @@ pub struct Execution {
     pub peers: Vec<Peer>,
     /// The chunk of each write, as it was right after it.
     pub deltas: Vec<Chunk>,
-    chance: Chance,
+    rng: Rng,
 }
 
 /// No bound that a test meets.
@@ -69,9 +64,9 @@ pub const NO_LIMIT: usize = usize::MAX / 2;
 
 impl Execution {
     pub fn new() -> Self {
-        let mut chance = Chance::new(1);
-        let peer = |_| Peer { store: Store::new(), writer: fresh_writer(&mut chance), known: BTreeSet::new() };
-        Self { peers: (0..REPLICAS).map(peer).collect(), deltas: Vec::new(), chance }
+        let mut rng = Rng::new(1);
+        let peer = |_| Peer { store: Store::new(), writer: fresh_writer(&mut rng), known: BTreeSet::new() };
+        Self { peers: (0..REPLICAS).map(peer).collect(), deltas: Vec::new(), rng }
     }
 
     /// Lives through a history.
@@ -101,7 +96,7 @@ impl Execution {
     }
 
     pub fn renew_writer(&mut self, replica: usize) {
-        self.peers[replica].writer = fresh_writer(&mut self.chance);
+        self.peers[replica].writer = fresh_writer(&mut self.rng);
     }
 
     /// Makes one write. Gives its index; `None` if it changed nothing.
@@ -131,13 +126,13 @@ impl Execution {
             }
             Way::Pieces { fill_bytes, order } => {
                 let pieces = sender.store.walk_down(Range::ALL, None, *fill_bytes);
-                for piece in Chance::new(*order).shuffled(pieces) {
+                for piece in Rng::new(*order).shuffled(pieces) {
                     receiver.store.join(&piece.chunk);
                 }
             }
             Way::Deltas { order } => {
                 let news: Vec<usize> = sender.known.difference(&receiver.known).copied().collect();
-                for delta in Chance::new(*order).shuffled(news) {
+                for delta in Rng::new(*order).shuffled(news) {
                     receiver.store.join(&self.deltas[delta]);
                 }
             }
@@ -156,8 +151,8 @@ impl Execution {
             }
             Part::Pieces { fill_bytes, keep } => {
                 let pieces = self.peers[from].store.walk_down(Range::ALL, None, *fill_bytes);
-                let mut chance = Chance::new(*keep);
-                pieces.map(|piece| piece.chunk).filter(|_| chance.below(2) == 0).collect()
+                let mut rng = Rng::new(*keep);
+                pieces.map(|piece| piece.chunk).filter(|_| rng.index(2) == 0).collect()
             }
             Part::Dots { keep } => vec![some_dots(&self.peers[from].store, *keep)],
         };
@@ -175,11 +170,11 @@ impl Execution {
             chunks.push(some_dots(&peer.store, index as u64));
             chunks.extend(peer.store.walk_down(Range::ALL, None, 60).map(|piece| piece.chunk));
         }
-        let mut chance = Chance::new(chunks.len() as u64);
+        let mut rng = Rng::new(chunks.len() as u64);
         for _ in 0..4 {
             let mut store = Store::new();
             for _ in 0..3 {
-                store.join(&chunks[chance.below(chunks.len())]);
+                store.join(&chunks[rng.index(chunks.len())]);
             }
             chunks.push(whole(&store));
         }
@@ -204,17 +199,17 @@ pub fn write(store: &mut Store, writer: WriterId, stamp: u64, operations: &[Keye
     Ok(Written { dots: write.commit(), wire_bytes })
 }
 
-fn fresh_writer(chance: &mut Chance) -> WriterId {
+fn fresh_writer(rng: &mut Rng) -> WriterId {
     // Of several eras, so that the order of writers is not that in which they were made.
-    let era = Era(chance.below(3) as u32);
-    WriterId::fresh(era.start(), &mut || chance.draw())
+    let era = Era(rng.index(3) as u32);
+    WriterId::fresh(era.start(), &mut || rng.next_u64())
 }
 
 /// The chunk of about half of the dots that a store has seen.
 pub fn some_dots(store: &Store, keep: u64) -> Chunk {
-    let mut chance = Chance::new(keep);
+    let mut rng = Rng::new(keep);
     let mut dots = DotSet::default();
-    Contents::of(store).dots().filter(|_| chance.below(2) == 0).for_each(|dot| {
+    Contents::of(store).dots().filter(|_| rng.index(2) == 0).for_each(|dot| {
         dots.insert(dot);
     });
     store.extract(&dots)

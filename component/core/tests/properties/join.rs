@@ -5,11 +5,12 @@ use dayfly_core::chunk::Chunk;
 use dayfly_core::intervals::DotSet;
 use dayfly_core::store::Store;
 use dayfly_core::types::operation::Operation;
+use dayfly_host::Rng;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
 use crate::contents::{Contents, store_of, whole};
-use crate::execution::{Chance, Execution};
+use crate::execution::{Execution, Sample};
 use crate::history::any_history;
 
 proptest! {
@@ -45,7 +46,7 @@ proptest! {
     #[test]
     fn the_order_of_arrival_does_not_matter(history in any_history(), order in any::<[u64; 2]>()) {
         let chunks = Execution::of(&history).chunks();
-        let [first, second] = order.map(|order| store_of(&Chance::new(order).shuffled(chunks.clone())));
+        let [first, second] = order.map(|order| store_of(&Rng::new(order).shuffled(chunks.clone())));
         prop_assert_eq!(Contents::of(&first), Contents::of(&second));
     }
 
@@ -54,7 +55,7 @@ proptest! {
     fn a_join_tells_what_it_changed(history in any_history(), order in any::<u64>()) {
         let chunks = Execution::of(&history).chunks();
         let mut store = Store::new();
-        for chunk in Chance::new(order).shuffled(chunks) {
+        for chunk in Rng::new(order).shuffled(chunks) {
             let before = Contents::of(&store);
             let joined = store.join(&chunk);
             let after = Contents::of(&store);

@@ -8,10 +8,11 @@ use dayfly_core::dot::WriterId;
 use dayfly_core::intervals::Intervals;
 use dayfly_core::payload::Payload;
 use dayfly_core::store::{SAVE_BLOCK, Store};
+use dayfly_host::Rng;
 use proptest::prelude::*;
 
 use crate::contents::Contents;
-use crate::execution::{Chance, Execution};
+use crate::execution::{Execution, Sample};
 use crate::history::{REPLICAS, Step, any_history};
 
 /// What a host keeps: the newest part of each key.
@@ -32,9 +33,9 @@ impl Shelf {
         self.version = store.end_save_version();
     }
 
-    fn load(&self, chance: &mut Chance) -> Store {
+    fn load(&self, rng: &mut Rng) -> Store {
         let mut store = Store::new();
-        for part in chance.shuffled(self.parts.values()) {
+        for part in rng.shuffled(self.parts.values()) {
             store.join(part);
         }
         store
@@ -43,7 +44,7 @@ impl Shelf {
 
 /// A writer's history that spans several blocks of dots: how long a time each dot lived.
 fn chunk_at(writer: WriterId, (low, high): (u64, u64), time: u64, chance_of: u64) -> Chunk {
-    let lived_until = |seq: u64| Chance::new(seq ^ chance_of).draw() % 2_000;
+    let lived_until = |seq: u64| Rng::new(seq ^ chance_of).next_u64() % 2_000;
     // A few entries live for a while; of most nothing is left.
     let entries = (low..=high).filter(|seq| lived_until(*seq) < 12 && time <= lived_until(*seq));
     let entries: ChunkEntries =
@@ -56,11 +57,11 @@ proptest! {
     /// What was saved at any times, each time only what had changed since, makes the state of the last time again.
     #[test]
     fn saved_parts_make_the_state_again(history in any_history(), replica in 0..REPLICAS, seed in any::<u64>()) {
-        let mut chance = Chance::new(seed);
+        let mut rng = Rng::new(seed);
         let mut shelf = Shelf::default();
         let mut steps: Vec<&[Step]> = vec![&history];
-        while let Some(longest) = steps.last().filter(|part| part.len() > 1 && chance.below(3) > 0).copied() {
-            let (one, other) = longest.split_at(1 + chance.below(longest.len() - 1));
+        while let Some(longest) = steps.last().filter(|part| part.len() > 1 && rng.index(3) > 0).copied() {
+            let (one, other) = longest.split_at(1 + rng.index(longest.len() - 1));
             steps.pop();
             steps.extend([one, other]);
         }
@@ -70,7 +71,7 @@ proptest! {
             shelf.save(&mut execution.peers[replica].store);
         }
         let store = &mut execution.peers[replica].store;
-        prop_assert_eq!(Contents::of(&shelf.load(&mut chance)), Contents::of(store));
+        prop_assert_eq!(Contents::of(&shelf.load(&mut rng)), Contents::of(store));
         prop_assert_eq!(store.changed_since(shelf.version).count(), 0, "nothing has changed since");
     }
 
@@ -80,16 +81,16 @@ proptest! {
         spans in prop::collection::vec((0..2_u128, 1..5 * SAVE_BLOCK, prop_oneof![0..40_u64, 0..9000_u64], any::<bool>()), 1..12),
         seed in any::<u64>(),
     ) {
-        let mut chance = Chance::new(seed);
+        let mut rng = Rng::new(seed);
         let (mut store, mut shelf) = (Store::new(), Shelf::default());
         for (time, (writer, low, more, saved)) in spans.into_iter().enumerate() {
             store.join(&chunk_at(WriterId(writer), (low, low + more), time as u64, seed));
             if saved {
                 shelf.save(&mut store);
-                prop_assert_eq!(shelf.load(&mut chance).root(), store.root());
+                prop_assert_eq!(shelf.load(&mut rng).root(), store.root());
             }
         }
         shelf.save(&mut store);
-        prop_assert_eq!(shelf.load(&mut chance).root(), store.root());
+        prop_assert_eq!(shelf.load(&mut rng).root(), store.root());
     }
 }

@@ -10,10 +10,11 @@ use dayfly_core::intervals::DotSet;
 use dayfly_core::store::{Store, Write};
 use dayfly_core::tally::{COUNT_BYTES, Tally};
 use dayfly_core::types::counter;
+use dayfly_host::Rng;
 use proptest::prelude::*;
 
 use crate::contents::{Contents, store_of};
-use crate::execution::{Chance, Execution, NO_LIMIT};
+use crate::execution::{Execution, NO_LIMIT, Sample};
 use crate::history::any_history;
 
 /// Takes a tally out of a chunk, for those who know what is in this store.
@@ -68,15 +69,15 @@ proptest! {
         let mut sender = Store::new();
         count(&mut sender, &before);
         let mut receiver = store_of([&crate::contents::whole(&sender)]);
-        let mut chance = Chance::new(after);
+        let mut rng = Rng::new(after);
         // Some count again, and what some counted in between is not told.
-        let again = |chance: &mut Chance, of: usize| -> Vec<(u128, Vec<(usize, u64)>)> {
-            before.iter().filter(|_| chance.below(of) > 0).map(|(id, adds)| (*id, adds[..1].to_vec())).collect()
+        let again = |rng: &mut Rng, of: usize| -> Vec<(u128, Vec<(usize, u64)>)> {
+            before.iter().filter(|_| rng.index(of) > 0).map(|(id, adds)| (*id, adds[..1].to_vec())).collect()
         };
         if missed % 2 == 0 {
-            count(&mut sender, &again(&mut chance, 4));
+            count(&mut sender, &again(&mut rng, 4));
         }
-        let dots = count(&mut sender, &again(&mut chance, 2));
+        let dots = count(&mut sender, &again(&mut rng, 2));
         let chunk = sender.extract(&dots);
         let (tally, rest) = parted(&chunk, &receiver);
         let tally = sent(&tally);
@@ -100,7 +101,7 @@ proptest! {
     #[test]
     fn a_chunk_is_a_tally_and_the_rest(history in any_history(), order in any::<u64>()) {
         let (mut apart, mut together) = (Store::new(), Store::new());
-        for chunk in Chance::new(order).shuffled(Execution::of(&history).chunks()) {
+        for chunk in Rng::new(order).shuffled(Execution::of(&history).chunks()) {
             // As a combiner does it: those who are new are named in full, and told from by the heads of the others.
             let known: BTreeSet<WriterId> = together.context().map(|(writer, _)| writer).collect();
             together.join(&chunk);
@@ -115,9 +116,9 @@ proptest! {
 
 #[test]
 fn who_does_not_know_a_writer_learns_nothing() {
-    let mut chance = Chance::new(3);
+    let mut rng = Rng::new(3);
     let writers: Vec<(u128, Vec<(usize, u64)>)> =
-        (0..50).map(|_| (7 << 96 | u128::from(chance.draw()) << 32, vec![(0, 1)])).collect();
+        (0..50).map(|_| (7 << 96 | u128::from(rng.next_u64()) << 32, vec![(0, 1)])).collect();
     let mut sender = Store::new();
     let first = count(&mut sender, &writers);
     let all = sender.extract(&first);
@@ -152,11 +153,11 @@ fn a_writer_is_not_taken_for_another_whose_id_begins_alike() {
 /// Ten thousand writers who count one thing, half of them in a round.
 #[test]
 fn a_count_takes_two_bytes() {
-    let mut chance = Chance::new(5);
+    let mut rng = Rng::new(5);
     let mut writers = Vec::new();
     for _ in 0..10_000 {
-        let id = 7 << 96 | u128::from(chance.draw()) << 32 | u128::from(chance.draw() >> 32);
-        writers.push((id, vec![(0, 1); 100 + chance.below(2)]));
+        let id = 7 << 96 | u128::from(rng.next_u64()) << 32 | u128::from(rng.next_u64() >> 32);
+        writers.push((id, vec![(0, 1); 100 + rng.index(2)]));
     }
     let mut sender = Store::new();
     count(&mut sender, &writers);

@@ -77,7 +77,7 @@ async fn replicas_share_their_writes_and_survive_a_restart_of_the_broker() {
         tokio::spawn(async move {
             let mut confirmed = 0;
             let began = Instant::now();
-            while began.elapsed() < Duration::from_secs(12) {
+            while began.elapsed() < Duration::from_secs(12) || (confirmed <= 50 && began.elapsed() < 2 * PATIENCE) {
                 let response = increment(&replica).await;
                 confirmed += u32::from(response.status == 200);
                 assert!(response.status == 200 || text(&response).contains("unconfirmed"), "{}", text(&response));

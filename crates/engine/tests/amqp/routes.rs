@@ -2,6 +2,7 @@
 
 use dayfly_engine::Source;
 use dayfly_engine::contract::{Route, Verdict};
+use dayfly_test_support::poll::eventually;
 
 use crate::rig::{Cluster, one, sources};
 
@@ -132,8 +133,10 @@ async fn anyone_is_bounded_and_forgets_what_has_expired() {
     let verdicts = a.publish_all(frames).await;
     assert_eq!(verdicts[..2], [Verdict::Confirmed; 2]);
     assert_eq!(*verdicts.last().expect("there are eight"), Verdict::Failed);
-    tokio::time::sleep(std::time::Duration::from_millis(2_000)).await;
-    assert_eq!(a.publish(Route::Anyone, b"room again").await, Verdict::Confirmed);
+    // All accepted messages have expired by then, but the broker removes them on its own schedule.
+    tokio::time::sleep(std::time::Duration::from_millis(1_500)).await;
+    eventually("the queue has room", async || a.publish(Route::Anyone, b"room again").await == Verdict::Confirmed)
+        .await;
     a.link.serve_anyone(true);
     assert_eq!(a.bodies(1).await, [b"room again"]);
     cluster.purge(&["a"]).await;

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dayfly_engine::{Confirm, Ended, Faults, Lease, MemoryVault, Phase, Replica, Vault};
+use dayfly_test_support::poll::eventually;
 
-use crate::moody::{Cluster, Mood, PATIENCE, VISITS, call, increment, report, request, shows, text, until};
+use crate::moody::{Cluster, Mood, PATIENCE, VISITS, call, increment, report, request, shows, text};
 
 /// Longer than any test takes: who waits so long has not noticed something.
 const LONG: Duration = Duration::from_secs(600);
@@ -79,7 +80,7 @@ async fn a_frame_that_the_broker_refuses_while_a_replica_leaves_is_sent_again() 
         let a = a.clone();
         async move { a.leave().await }
     });
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    report(&a, |report| report.unsent_writes == 1).await;
     cluster.broker.bus.set_faults(Faults::default());
     in_time(async { leaving.await.expect("it does not panic") }).await;
     assert_eq!(a.report().unsent_writes, 0);
@@ -158,6 +159,6 @@ async fn clients_that_leave_in_the_midst_of_writes_leave_nothing_behind() {
     }
     report(&a, |report| report.invocations >= 100).await;
     clients.shutdown().await;
-    until("nobody is waited for any more", || a.report().invocations == 0).await;
+    eventually("nobody is waited for any more", async || a.report().invocations == 0).await;
     assert_eq!(call(&a, "GET", VISITS, "").await.status, 200);
 }

@@ -15,8 +15,9 @@ use dayfly_engine::{
     Attachment, Broker, BrokerError, Bus, BusConfig, Ended, Lease, Limits, Link, LinkEvent, Phase, Replica, Report,
     Runtime, Source, SystemWorld,
 };
+use dayfly_test_support::poll::eventually;
 
-use moody::{Cluster, Mood, PATIENCE, VISITS, call, frame, increment, report, shows, text, until};
+use moody::{Cluster, Mood, PATIENCE, VISITS, call, frame, increment, report, shows, text};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_awake_replica_lives_on_while_the_broker_is_away() {
@@ -120,7 +121,7 @@ async fn a_process_that_was_stopped_does_not_trust_its_link() {
     std::thread::sleep(STOP);
     report(&a, |report| report.freeze_gaps == 2).await;
     Mood::set(&cluster.mood().lifeless, false);
-    until("it makes another link", || a.traffic().reconnections == 1).await;
+    eventually("it makes another link", async || a.traffic().reconnections == 1).await;
     assert_eq!(increment(&a).await.status, 200);
 }
 
@@ -203,7 +204,7 @@ async fn combine(cluster: &mut Cluster) -> (Replica, Replica) {
     shows(&b, "/v1/status", r#""complete":true"#).await;
     let before = a.traffic().received.combiner.frames;
     assert_eq!(increment(&b).await.status, 200);
-    until("the combiner takes the message", || a.traffic().received.combiner.frames > before).await;
+    eventually("the combiner takes the message", async || a.traffic().received.combiner.frames > before).await;
     shows(&a, VISITS, r#""value":1"#).await;
     tokio::time::sleep(Duration::from_millis(1_000)).await;
     (a, b)
@@ -216,7 +217,7 @@ async fn what_a_combiner_took_and_did_not_pass_on_comes_to_the_next() {
     let (a, b) = combine(&mut cluster).await;
     assert_eq!(b.traffic().received.combiner.frames, 0);
     a.kill();
-    until("the next combiner is given it", || b.traffic().received.combiner.frames > 0).await;
+    eventually("the next combiner is given it", async || b.traffic().received.combiner.frames > 0).await;
     assert!(b.traffic().received.redelivered > 0, "{:?}", b.traffic());
     let c = cluster.start_well("c").await;
     shows(&c, VISITS, r#""value":1"#).await;
@@ -227,6 +228,7 @@ async fn what_a_combiner_passed_on_is_forgotten() {
     let mut cluster = Cluster::new();
     let (a, b) = combine(&mut cluster).await;
     b.kill();
+    assert!(a.quiet(PATIENCE).await, "the combiner publishes all shares");
     a.kill();
     a.ended().await;
     // Whoever is left would be given it.

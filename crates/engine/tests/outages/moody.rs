@@ -241,11 +241,3 @@ pub async fn report(replica: &Replica, wanted: impl FnMut(&Report) -> bool) -> R
     let found = tokio::time::timeout(PATIENCE, report.wait_for(wanted)).await;
     found.expect("it comes in time").expect("the replica tells").clone()
 }
-
-pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < PATIENCE, "in vain: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}

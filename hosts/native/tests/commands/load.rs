@@ -5,6 +5,7 @@ use std::io::Write;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use dayfly_test_support::poll::wait_for;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Fault, Seen};
@@ -443,9 +444,7 @@ fn a_second_interruption_does_not_wait() {
     let args = ["load", file.path(), "--batch", "10", "--json"];
     let begun = Instant::now();
     let child = program(&cluster.url(), &args).spawn().expect("the program can be started");
-    while cluster.batches().len() < 2 {
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait_for(|| cluster.batches().len() >= 2, || "too few batches".to_owned());
     signal(child.id(), "TERM");
     std::thread::sleep(Duration::from_millis(300));
     signal(child.id(), "INT");

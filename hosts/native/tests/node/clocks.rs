@@ -1,6 +1,8 @@
 //! A replica whose clock is wrong, among others.
 
-use super::process::{Process, broker, fresh_cluster, wait_for};
+use dayfly_test_support::poll::wait_for;
+
+use super::process::{Process, broker, fresh_cluster};
 use super::{Cleanup, exposition, node, usual_args};
 
 /// Names the library of Debian's faketime, which a process loads first.

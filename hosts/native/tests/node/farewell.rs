@@ -1,10 +1,11 @@
 //! How a node ends whose broker is away, or has just come back.
 
 use dayfly_test_support::ScratchPath;
+use dayfly_test_support::poll::wait_for;
 use dayfly_test_support::throttle::Line;
 use serde_json::json;
 
-use super::process::{Process, fresh_cluster, line, wait_for};
+use super::process::{Process, fresh_cluster, line};
 use super::{Cleanup, VISITS, node, node_by};
 
 /// A node that has written one to the broker and then two more while that was away, as it still is.

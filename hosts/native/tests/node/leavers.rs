@@ -1,8 +1,9 @@
 //! Clients that leave in the midst of their requests.
 
+use dayfly_test_support::poll::wait_for;
 use serde_json::json;
 
-use super::process::{fresh_cluster, line, wait_for};
+use super::process::{fresh_cluster, line};
 use super::{Cleanup, VISITS, node_by};
 
 /// How many requests may be under way at the node.

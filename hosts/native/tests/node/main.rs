@@ -9,17 +9,14 @@ mod memory_only;
 mod process;
 
 use std::io::Read;
-use std::time::Duration;
 
 use dayfly_test_support::ScratchPath;
+use dayfly_test_support::poll::wait_for;
 use dayfly_test_support::throttle::Line;
 use dayfly_test_support::{exposition, http};
 use serde_json::{Value, json};
 
-use process::{Process, broker, fresh_cluster, run, wait_for};
-
-/// Long enough for anything that is awaited, on a machine that does other things too.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+use process::{Process, broker, fresh_cluster, run};
 
 const VISITS: &str = "/v1/data/gcounter/visits";
 

@@ -1,8 +1,9 @@
 //! The memory of a node.
 
+use dayfly_test_support::poll::wait_for;
 use serde_json::json;
 
-use super::process::{Process, fresh_cluster, wait_for};
+use super::process::{Process, fresh_cluster};
 use super::{Cleanup, VISITS, node};
 
 /// Elements, and how many of them a request names.

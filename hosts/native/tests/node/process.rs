@@ -8,10 +8,10 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::throttle::Line;
 use serde_json::Value;
 
-use super::PATIENCE;
 use super::http::{Answer, Connection};
 
 /// The tests' broker.
@@ -43,17 +43,8 @@ pub fn run(args: &[&str]) -> Output {
     let (ended, output) = mpsc::channel();
     // Who gave up waiting does not listen any more.
     thread::spawn(move || drop(ended.send(command.output())));
-    let output = output.recv_timeout(PATIENCE).unwrap_or_else(|_| panic!("{args:?} does not end"));
+    let output = output.recv_timeout(TIMEOUT).unwrap_or_else(|_| panic!("{args:?} does not end"));
     output.expect("the program can be started")
-}
-
-/// Waits until it holds; otherwise panics with what there is instead.
-pub fn wait_for(mut holds: impl FnMut() -> bool, instead: impl Fn() -> String) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < PATIENCE, "{}", instead());
-        thread::sleep(Duration::from_millis(50));
-    }
 }
 
 /// A process that serves HTTP. It is killed when it is dropped.
@@ -110,7 +101,7 @@ impl Process {
             // Read on, or it would wait for a reader.
             let _ = out.read_to_end(&mut Vec::new());
         });
-        let Ok(first) = said.recv_timeout(PATIENCE) else {
+        let Ok(first) = said.recv_timeout(TIMEOUT) else {
             let _ = child.kill();
             panic!("{args:?} does not say that it listens; it said {}", log.lock().expect("nobody panics with it"))
         };
@@ -159,7 +150,7 @@ impl Process {
             if let Some(status) = self.child.try_wait().expect("it is ours") {
                 break status;
             }
-            assert!(began.elapsed() < PATIENCE, "it does not end: {}", self.log());
+            assert!(began.elapsed() < TIMEOUT, "it does not end: {}", self.log());
             thread::sleep(Duration::from_millis(20));
         };
         self.readers.drain(..).for_each(|reader| reader.join().expect("it reads to the end"));

@@ -7,10 +7,11 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dayfly_test_support::poll::TIMEOUT;
 use serde_json::{Value, json};
 
 use super::VISITS;
-use super::cluster::{Cluster, PATIENCE};
+use super::cluster::Cluster;
 use super::http::Answer;
 
 /// A stream of server-sent events.
@@ -79,7 +80,7 @@ impl Events {
     }
 
     fn next(&mut self) -> Event {
-        self.next_within(PATIENCE).expect("there is an event")
+        self.next_within(TIMEOUT).expect("there is an event")
     }
 
     /// Reads until an event is as wanted.
@@ -198,7 +199,7 @@ fn those_who_wait_are_bounded_and_take_no_connection_from_others() {
     drop(streams);
     let began = Instant::now();
     while ask(&cluster, &format!("{VISITS}?until=5"), "prefer: wait=1\r\n").code() != "not_yet" {
-        assert!(began.elapsed() < PATIENCE, "the places of those who have left are free again");
+        assert!(began.elapsed() < TIMEOUT, "the places of those who have left are free again");
     }
     cluster.end("INT");
 }
@@ -212,7 +213,7 @@ fn a_stream_outlives_its_replicas() {
         let began = Instant::now();
         // An add may be repeated: one whose replica was killed may have been applied.
         while cluster.send("POST", "/v1/data/orset/seen", &json!({"add": [number]})).status != 200 {
-            assert!(began.elapsed() < PATIENCE);
+            assert!(began.elapsed() < TIMEOUT);
         }
         thread::sleep(Duration::from_millis(100));
     }

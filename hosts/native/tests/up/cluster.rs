@@ -7,12 +7,10 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dayfly_test_support::poll::TIMEOUT;
 use serde_json::Value;
 
 use super::http::{Answer, Connection};
-
-/// Long enough for anything that is awaited, on a machine that does other things too.
-pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A running `dayfly up --json`. It is killed when it is dropped.
 pub struct Cluster {
@@ -92,7 +90,7 @@ impl Cluster {
             if wanted(&answer) {
                 return;
             }
-            assert!(began.elapsed() < PATIENCE, "{path}: {answer:?}");
+            assert!(began.elapsed() < TIMEOUT, "{path}: {answer:?}");
             thread::sleep(Duration::from_millis(20));
         }
     }
@@ -111,7 +109,7 @@ impl Cluster {
             if let Some(line) = lines[seen..].iter().find(|line| wanted(line)) {
                 return line.clone();
             }
-            assert!(began.elapsed() < PATIENCE, "{:?}", lines.last());
+            assert!(began.elapsed() < TIMEOUT, "{:?}", lines.last());
             thread::sleep(Duration::from_millis(50));
         }
     }

@@ -8,9 +8,10 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dayfly_test_support::poll::TIMEOUT;
 use serde_json::json;
 
-use super::cluster::{Cluster, PATIENCE};
+use super::cluster::Cluster;
 use super::http::{Answer, Connection};
 use super::{VISITS, increment};
 
@@ -65,7 +66,7 @@ impl Terminal {
             if let Some(line) = self.said().lines().find(|line| line.contains(what)) {
                 return line.to_owned();
             }
-            assert!(began.elapsed() < PATIENCE, "it does not say {what:?}: {}", self.said());
+            assert!(began.elapsed() < TIMEOUT, "it does not say {what:?}: {}", self.said());
             thread::sleep(Duration::from_millis(20));
         }
     }
@@ -91,7 +92,7 @@ impl Terminal {
             if let Some(status) = self.child.try_wait().expect("it is ours") {
                 return status;
             }
-            assert!(began.elapsed() < PATIENCE, "it does not end: {}", self.said());
+            assert!(began.elapsed() < TIMEOUT, "it does not end: {}", self.said());
             thread::sleep(Duration::from_millis(20));
         }
     }
@@ -198,7 +199,7 @@ fn await_stored(folder: &Path) {
     let has_part = || fs::read_dir(folder).is_ok_and(|all| all.filter_map(Result::ok).any(is_part));
     // Parts are moved into place while there is a file `commit`.
     while !has_part() || folder.join("commit").exists() {
-        assert!(began.elapsed() < PATIENCE, "nothing is stored in {}", folder.display());
+        assert!(began.elapsed() < TIMEOUT, "nothing is stored in {}", folder.display());
         thread::sleep(Duration::from_millis(20));
     }
 }

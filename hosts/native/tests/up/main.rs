@@ -16,10 +16,11 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::{exposition, http};
 use serde_json::{Value, json};
 
-use cluster::{Cluster, PATIENCE};
+use cluster::Cluster;
 use http::Answer;
 
 const VISITS: &str = "/v1/data/pncounter/visits";
@@ -131,7 +132,7 @@ fn clients_that_dawdle_are_cut_off() {
     assert_eq!(gone_quiet.answer().status, 200);
     for connection in [&mut idle, &mut half_a_head, &mut gone_quiet] {
         let mut rest = Vec::new();
-        connection.stream.set_read_timeout(Some(PATIENCE)).expect("it can be set");
+        connection.stream.set_read_timeout(Some(TIMEOUT)).expect("it can be set");
         connection.stream.read_to_end(&mut rest).expect("the server closes it");
     }
     assert!((10..30).contains(&began.elapsed().as_secs()), "{:?}", began.elapsed());
