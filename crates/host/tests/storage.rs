@@ -362,18 +362,22 @@ fn frames_stored_by_an_earlier_version_are_loaded_and_replaced() {
 }
 
 #[test]
-fn small_changes_to_a_large_state_leave_few_values_and_rarely_rewrite_it() {
+fn small_writers_leave_few_values_and_do_not_rewrite_large_ones() {
     let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Rng::new(1))), fails: false };
     let shelf = Shelf::new(stored.clone(), "c", "i");
-    let mut component = Component { version: 1, cut: 10, ..Component::default() };
-    component.join(&(0..4).flat_map(|writer| (1..=20_000).map(move |seq| ((writer, seq), true))).collect());
-    let state = at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
-    let mut uploaded = 0;
-    for change in 0..36_u8 {
-        component.join(&Dots::from([((change % 4, 1 + u32::from(change / 4)), false)]));
-        uploaded += at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
-        assert!(stored.values.borrow().len() <= 20, "after change {change}");
+    let part = |key: String, bytes| Part { key, chunk: vec![0; bytes] };
+    // Each tail is stored alone, between two full values.
+    let large = |writer| [part(format!("a{writer}-0"), BUNDLE_BYTES_MAX), part(format!("a{writer}-1"), 45_000)];
+    let mut parts: Vec<Part> = (0..20).flat_map(large).collect();
+    let checkpoint = |parts: &[Part]| {
+        let save = |since| Saved { version: parts.len() as u64, parts: parts[since as usize..].to_vec() };
+        at_once(shelf.bundle(save, |_| Vec::new())).expect("it is bundled")
+    };
+    checkpoint(&parts);
+    for writer in 0..100 {
+        parts.push(part(format!("b{writer}-0"), 100));
+        assert!(checkpoint(&parts) < 12_000, "with writer {writer}");
+        assert!(stored.values.borrow().len() <= 40 + 7, "with writer {writer}");
     }
-    assert!(uploaded < 3 * state, "{uploaded} bytes for a state of {state}");
-    assert_eq!(state_of(&stored), component.dots);
+    assert_eq!(at_once(shelf.load()).expect("the store works").parts.len(), parts.len());
 }

@@ -81,6 +81,9 @@ async fn a_frame_that_the_broker_refuses_while_a_replica_leaves_is_sent_again() 
         async move { a.leave().await }
     });
     report(&a, |report| report.unsent_writes == 1).await;
+    let failed = a.traffic().failed;
+    // The first attempt and the leave message may both be in flight still.
+    eventually("a retry fails during the shutdown", async || a.traffic().failed > failed + 2).await;
     cluster.broker.bus.set_faults(Faults::default());
     in_time(async { leaving.await.expect("it does not panic") }).await;
     assert_eq!(a.report().unsent_writes, 0);

@@ -29,19 +29,19 @@ pub fn writers_of(parts: &[Part]) -> Writers {
 pub struct Tuning {
     /// How many outdated bytes are tolerated for a state of the given size.
     waste_max: fn(usize) -> usize,
-    /// No blob of this size counts as small.
-    small_bytes_max: usize,
+    /// The size at which a rewrite is split into several blobs, if there is one.
+    blob_bytes_max: Option<usize>,
 }
 
 impl Tuning {
     /// For objects of any size, where each request is billed.
-    pub const OBJECT_STORE: Self = Self { waste_max: |live| live / 2 + SMALL_BYTES_MIN, small_bytes_max: usize::MAX };
+    pub const OBJECT_STORE: Self = Self { waste_max: |live| live / 2 + SMALL_BYTES_MIN, blob_bytes_max: None };
 
     /// For values of bounded size. Spin's instances start often and each reads all values, so a
     /// state that is cheap to rewrite is kept almost free of waste.
     pub const KEY_VALUE: Self = Self {
         waste_max: |live| if live <= BUNDLE_BYTES_MAX / 2 { live / 32 } else { live + (1 << 20) },
-        small_bytes_max: BUNDLE_BYTES_MAX / 2,
+        blob_bytes_max: Some(BUNDLE_BYTES_MAX),
     };
 }
 
@@ -88,7 +88,7 @@ impl<K: Clone + Ord> Compaction<K> {
     /// Replaces every loaded blob.
     pub const FULL: Self = Self { rewrite: Rewrite::All, concatenate: None };
 
-    /// Returns a compaction if there is too much waste, if there are too many small blobs, or if a
+    /// Returns a compaction if there is too much waste, if small blobs should be merged, or if a
     /// blob names a retired writer.
     pub fn due(tuning: Tuning, blobs: &[Blob<'_, K>], state: &LiveState<'_>) -> Option<Self> {
         let live: usize = state.part_bytes.values().sum();
@@ -96,11 +96,17 @@ impl<K: Clone + Ord> Compaction<K> {
         if stored + state.unsaved_bytes > live + (tuning.waste_max)(live) {
             return Some(Self::FULL);
         }
-        let small_bytes = (live / SMALL_MAX).clamp(SMALL_BYTES_MIN, tuning.small_bytes_max);
-        let small: Vec<_> = blobs.iter().filter(|blob| blob.bytes < small_bytes).collect();
+        let (small, tolerated) = match tuning.blob_bytes_max {
+            // Splitting leaves small blobs of its own, so a limit on their number might never be met.
+            Some(bytes_max) => (lowest_tiers(blobs, state.unsaved_bytes, bytes_max / 2), 0),
+            None => {
+                let small_bytes = (live / SMALL_MAX).max(SMALL_BYTES_MIN);
+                (blobs.iter().filter(|blob| blob.bytes < small_bytes).collect(), SMALL_MAX)
+            }
+        };
         let outdated: Vec<_> =
             blobs.iter().filter(|blob| blob.writers.is_some_and(|it| !it.is_disjoint(state.retired))).collect();
-        if small.len() <= SMALL_MAX && outdated.is_empty() {
+        if small.len() <= tolerated && outdated.is_empty() {
             return None;
         }
         let rewrite =
@@ -154,4 +160,17 @@ fn smallest<K: Clone + Ord>(mut blobs: Vec<&Blob<'_, K>>) -> Vec<(K, usize)> {
     }
     picked.sort_unstable();
     picked
+}
+
+/// Picks the blobs that are at most twice as large as all that is being written so far, as in
+/// size-tiered compaction. The number of small blobs stays logarithmic.
+fn lowest_tiers<'b, 'a, K>(blobs: &'b [Blob<'a, K>], mut written: usize, bytes_max: usize) -> Vec<&'b Blob<'a, K>> {
+    let mut blobs = Vec::from_iter(blobs);
+    blobs.sort_by_key(|blob| blob.bytes);
+    let fits = |blob: &&Blob<'a, K>| {
+        let fits = blob.bytes <= bytes_max.min(2 * written);
+        written += blob.bytes;
+        fits
+    };
+    blobs.into_iter().take_while(fits).collect()
 }
