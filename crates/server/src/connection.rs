@@ -105,7 +105,8 @@ impl Drop for Waiting {
     }
 }
 
-/// Serves connections until `over` becomes true; then none is accepted, and those under way have [`GRACE`] to end.
+/// Serves connections until `over` becomes true. It then stops accepting new ones, and gives open
+/// connections a grace period to finish.
 pub async fn serve<H: House>(
     listener: TcpListener,
     server: Server<H>,
