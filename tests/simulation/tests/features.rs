@@ -37,3 +37,15 @@ fn an_ivar_does_not_take_the_ttl_of_a_losing_claim_after_a_deletion() {
     let report = run_seeds(208_765..208_766, None);
     assert!(report.violations.is_empty(), "{report}");
 }
+
+#[test]
+fn an_overruled_ttl_does_not_return_when_its_successor_is_ignored() {
+    let report = run_seeds(305_045..305_046, None);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
+#[test]
+fn a_retry_keeps_its_ttl_if_peers_may_have_collected_the_others() {
+    let report = run_seeds(309_423..309_424, None);
+    assert!(report.violations.is_empty(), "{report}");
+}

@@ -84,11 +84,16 @@ impl Lifetime {
     fn add(&mut self, statement: Statement) {
         self.statements.push(statement);
         let written = self.span.written.max(statement.span.written);
-        let order = |it: &&Statement| {
-            // Applying a deadline that precedes a write would lose that write.
-            let outlasts_writes = it.expiry.is_lifted || it.expiry.at > written || it.span.written == written;
-            (it.claim.map(Reverse), outlasts_writes, it.expiry.stamp, it.dot)
-        };
+        // Applying a deadline that precedes a write would lose that write.
+        let outlasts_writes =
+            |it: &Statement| it.expiry.is_lifted || it.expiry.at > written || it.span.written == written;
+        let ignored = self.statements.iter().filter(|it| !outlasts_writes(it)).map(|it| it.expiry);
+        let ignored = ignored.max_by_key(|it| (it.stamp, it.at));
+        // An ignored TTL still overrules earlier ones, unless they were in use after its deadline.
+        let is_overruled =
+            |it: &Statement| ignored.is_some_and(|by| it.expiry.stamp < by.stamp && it.span.written < by.at);
+        let order =
+            |it: &&Statement| (it.claim.map(Reverse), outlasts_writes(it), !is_overruled(it), it.expiry.stamp, it.dot);
         self.expiry = self.statements.iter().max_by_key(order).expect("one was just added").expiry;
         self.span.written = written;
     }
@@ -106,7 +111,7 @@ impl Lifetime {
     /// Whether its values may have been collected here and not elsewhere. A write must then leave
     /// its statements and covers alone, or its frame would bring those values back at a peer.
     pub fn may_be_half_collected(&self, now: Timestamp) -> bool {
-        self.has_expired(Timestamp(now.0.saturating_sub(EARLIEST_COLLECTION_MS)))
+        may_be_collected(self.expiry, now)
             && self.statements.iter().any(|statement| statement.dot.writer.has_generations() || statement.has_span)
     }
 
@@ -163,6 +168,11 @@ impl Store {
         let base = counter.base();
         self.cells_from(&base).take_while(move |(cell, _)| cell.has_base(&base))
     }
+}
+
+/// Whether a peer may have collected what expired under this deadline.
+fn may_be_collected(expiry: Expiry, now: Timestamp) -> bool {
+    !expiry.is_lifted && expiry.at.0 <= now.0.saturating_sub(EARLIEST_COLLECTION_MS)
 }
 
 /// Whether one writer has made both dots, in this order.
@@ -300,7 +310,9 @@ impl Item<'_> {
         // An expired statement waits for collection, since its pieces may still be on their way.
         let is_idle = was_seen && pieces.is_empty() && !lifetime.has_expired(self.store.now());
         let follows_own = |piece: &Piece| precedes(self.name_of(*piece), own.dot);
-        let mut others = lifetime.statements.iter().filter(|other| other.entry != statement);
+        // The pieces would never expire at a peer that has already collected the substitute.
+        let others = lifetime.statements.iter().filter(|other| other.entry != statement);
+        let mut others = others.filter(|other| !may_be_collected(other.expiry, self.store.now()));
         let is_replaceable = others.any(|other| other.span.born <= own.span.born && is_substitute(other.expiry));
         // In types that keep one entry per write, a statement only concerns the entry before it.
         let is_unused = !self.cell.leaf.merges_entries() && self.covers.is_empty();

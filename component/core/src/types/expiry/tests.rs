@@ -106,6 +106,24 @@ fn overwriting_an_expired_value_keeps_a_concurrent_one_expired() {
 }
 
 #[test]
+fn an_ignored_deadline_does_not_restore_the_ttl_that_it_overruled() {
+    let (counter, mut cut_off) = (DataType::GCounter, at(Site::new(1), 0));
+    let (mut longer, mut shorter) = (at(Site::new(2), 100), at(Site::new(3), 200));
+    run(&mut cut_off, counter, r#"{"increment":1,"expires_in":600}"#);
+    run(&mut longer, counter, r#"{"increment":2,"expires_in":40}"#);
+    run(&mut shorter, counter, r#"{"increment":4,"expires_in":5}"#);
+    cut_off.set_clock(Timestamp(START + 10_000));
+    run(&mut cut_off, counter, r#"{"increment":8}"#);
+
+    cut_off.take(&longer);
+    cut_off.take(&shorter);
+    cut_off.set_time(Timestamp(START + 60_000));
+    assert_eq!(cut_off.read(counter).as_deref(), Some("15"));
+    cut_off.set_time(Timestamp(START + 601_000));
+    assert_eq!(cut_off.read(counter), None);
+}
+
+#[test]
 fn a_peer_with_a_slow_clock_leaves_a_write_after_the_deadline_without_a_ttl() {
     let (register, mut writer, mut slow) = (DataType::LwwRegister, at(Site::new(1), 0), at(Site::new(2), 900));
     run(&mut writer, register, r#"{"set":"old","expires_in":1}"#);

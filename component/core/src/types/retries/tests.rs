@@ -125,6 +125,24 @@ fn a_retry_that_replaced_an_extension_does_not_yield_to_an_overruled_ttl() {
 }
 
 #[test]
+fn a_retry_does_not_yield_to_a_ttl_that_a_peer_has_collected() {
+    let (counter, [mut first, mut cut_off]) = (DataType::GCounter, sites(true));
+    let start = first.stamp.time();
+    first.run_once(counter, r#"{"increment":5,"expires_in":10}"#);
+    first.run(counter, r#"{"increment":1,"expires_in":20}"#).unwrap();
+    cut_off.run(counter, r#"{"increment":100,"expires_in":10}"#).unwrap();
+    cut_off.run_once(counter, r#"{"increment":5,"expires_in":10}"#);
+
+    // The inbox delivers the peer's writes first. Its collection is only found by repair.
+    cut_off.set_clock(start.plus_ms(60_000));
+    cut_off.take(&first);
+    cut_off.merge_attempts();
+    first.set_clock(start.plus_ms(60_000));
+    first.store.collect_expired(start.plus_ms(45_000));
+    assert_eq!(settle(&mut first, &mut cut_off, counter), None);
+}
+
+#[test]
 fn collecting_a_retried_write_does_not_revive_an_overruled_ttl() {
     let (set, [mut first, mut second]) = (DataType::OrSet, sites(true));
     let start = first.stamp.time();
