@@ -36,7 +36,7 @@ use crate::broker::{Attachment, BoxFuture, Broker, BrokerError, Link, LogReader}
 
 pub use config::AmqpConfig;
 pub use dayfly_amqp::{DeliveryLimit, QueueType, masked};
-pub use doctor::{Flaw, Found, Inspection, Permission, Purged, inspect, inspect_with_inboxes, purge};
+pub use doctor::{FiniteLimits, Flaw, Found, Inspection, Permission, Purged, inspect, inspect_with_inboxes, purge};
 use endpoint::Endpoint;
 use pool::{Pool, Seat};
 use refusal::Refused;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use dayfly_cli::{Table, text};
-use dayfly_engine::amqp::{self, DeliveryLimit, Flaw, Found, Inspection, Permission};
+use dayfly_engine::amqp::{self, DeliveryLimit, FiniteLimits, Flaw, Found, Inspection, Permission};
 use dayfly_engine::{AmqpConfig, BrokerError};
 use serde_json::json;
 
@@ -97,9 +97,9 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let config = replica::bounded(&values, replica::amqp_needed(&values)?);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let mut checks = match runtime.block_on(amqp::inspect_with_inboxes(&config, &args.inbox)) {
-        Ok(inspection) => {
+        Ok((inspection, limits)) => {
             let mut checks = vec![ok(format!("{} answers as {}", masked(&config.url), inspection.product))];
-            checks.extend(examine(&inspection, &config));
+            checks.extend(examine(&inspection, &limits, &config));
             checks
         }
         Err(error) => vec![unreached(&config, &error)],
@@ -150,7 +150,7 @@ fn unreached(config: &AmqpConfig, error: &BrokerError) -> Check {
     Check { verdict: Verdict::Fail, what, advice: advice.map(str::to_owned) }
 }
 
-fn examine(inspection: &Inspection, config: &AmqpConfig) -> Vec<Check> {
+fn examine(inspection: &Inspection, limits: &FiniteLimits, config: &AmqpConfig) -> Vec<Check> {
     let mut checks = vec![version(&inspection.product, &inspection.version)];
     checks.extend(inspection.permissions.iter().map(permission));
     let channels = inspection.channel_max;
@@ -172,7 +172,10 @@ fn examine(inspection: &Inspection, config: &AmqpConfig) -> Vec<Check> {
     } else {
         warn(format!("a heartbeat of {heartbeat} s"), "set heartbeat of the broker to something from 5 to 120")
     });
-    checks.extend(inspection.found.iter().map(|found| leftover(found, &config.cluster)));
+    checks.extend(inspection.found.iter().map(|found| match limits.get(&found.name) {
+        Some(limit) => finite_delivery_limit(found, *limit),
+        None => leftover(found, &config.cluster),
+    }));
     checks
 }
 
@@ -225,7 +228,6 @@ fn leftover(found: &Found, cluster: &str) -> Check {
             );
             return warn(format!("{name} exists as a queue of another type, and keeps it"), &advice);
         }
-        Some(Flaw::DeliveryLimit(limit)) => return finite_delivery_limit(found, *limit),
         None => {}
     }
     let (Some(messages), Some(consumers)) = (found.messages, found.consumers) else {
@@ -314,7 +316,7 @@ mod tests {
                 Permission { what: "keep a log (a stream)", refused: Some("no".to_owned()) },
             ],
         };
-        let checks = examine(&inspection, &AmqpConfig::new("amqp://h", "c"));
+        let checks = examine(&inspection, &FiniteLimits::new(), &AmqpConfig::new("amqp://h", "c"));
         let verdicts: Vec<Verdict> = checks.iter().map(|check| check.verdict).collect();
         use Verdict::{Fail, Ok, Warn};
         assert_eq!(verdicts, [Fail, Ok, Fail, Fail, Ok, Warn, Ok, Warn, Ok, Ok, Warn, Fail]);

@@ -1,5 +1,6 @@
 //! What a cluster has on its broker, whether it may do there what it has to, and how to remove it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dayfly_amqp::{Argument, Arguments, Bounds, DeliveryLimit, Names, Queue, QueueType, Refusal};
@@ -66,10 +67,11 @@ pub enum Flaw {
     Down(String),
     /// It is of another type than the configuration asks for, and works.
     OtherType,
-    /// It is a quorum queue whose delivery limit, given here, is finite on this broker version, so
-    /// it can drop confirmed writes.
-    DeliveryLimit(DeliveryLimit),
 }
+
+/// The quorum queues whose delivery limit is finite on this broker version, by name. They can drop
+/// confirmed writes. This is not a [`Flaw`], because existing hosts match that enum exhaustively.
+pub type FiniteLimits = BTreeMap<String, DeliveryLimit>;
 
 /// Something that a replica has to be able to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,14 +95,18 @@ pub struct Purged {
 /// # Errors
 /// There is no connection. What does not work over one stands in the [`Inspection`].
 pub async fn inspect(config: &AmqpConfig) -> Result<Inspection, BrokerError> {
-    inspect_with_inboxes(config, &[]).await
+    inspect_with_inboxes(config, &[]).await.map(|(inspection, _)| inspection)
 }
 
-/// Like [`inspect`], but also checks the inboxes of the named replicas. AMQP cannot list queues.
+/// Like [`inspect`], but also checks the inboxes of the named replicas (AMQP cannot list queues),
+/// and returns the finite delivery limits.
 ///
 /// # Errors
 /// As for [`inspect`].
-pub async fn inspect_with_inboxes(config: &AmqpConfig, replicas: &[String]) -> Result<Inspection, BrokerError> {
+pub async fn inspect_with_inboxes(
+    config: &AmqpConfig,
+    replicas: &[String],
+) -> Result<(Inspection, FiniteLimits), BrokerError> {
     let endpoint = Endpoint::new(config)?;
     let greeting = greeting::read(&endpoint).await?;
     let connection = endpoint.connect().await?;
@@ -118,8 +124,12 @@ pub async fn inspect_with_inboxes(config: &AmqpConfig, replicas: &[String]) -> R
             found.push(queue_as_found(&connection, &inbox.name).await?);
             queues.push(inbox);
         }
+        let (finite, mut limits) = (greeting.unlimited().other(), FiniteLimits::new());
         for found in found.iter_mut().filter(|found| found.exists && found.flaw.is_none()) {
-            if let Some(queue) = queues.iter().find(|queue| queue.name == found.name) {
+            let Some(queue) = queues.iter().find(|queue| queue.name == found.name) else { continue };
+            if has_delivery_limit(&connection, queue, finite).await? {
+                limits.insert(found.name.clone(), finite);
+            } else {
                 found.flaw = flaw_of(&connection, queue, greeting.unlimited()).await?;
             }
         }
@@ -128,10 +138,10 @@ pub async fn inspect_with_inboxes(config: &AmqpConfig, replicas: &[String]) -> R
         if config.queue_type == QueueType::Quorum {
             permissions.push(overflow(&connection, names, greeting.unlimited()).await?);
         }
-        Ok((found, permissions))
+        Ok((found, permissions, limits))
     };
     let mut alarm = Alarm::of(&connection);
-    let (found, permissions) = tokio::select! {
+    let (found, permissions, limits) = tokio::select! {
         outcome = in_time(&endpoint, look) => outcome?,
         reason = until_blocked(|| alarm.reason(&connection)) => return Err(Refusal::blocked(&reason).into()),
     };
@@ -146,7 +156,7 @@ pub async fn inspect_with_inboxes(config: &AmqpConfig, replicas: &[String]) -> R
         permissions,
     };
     close(connection).await;
-    Ok(inspection)
+    Ok((inspection, limits))
 }
 
 /// Removes all that the cluster has on the broker, and the inboxes of the replicas named. Replicas that run make
@@ -223,17 +233,18 @@ async fn exchange(connection: &Connection, name: &str) -> Result<Found, BrokerEr
     Ok(Found { name: name.to_owned(), exists, messages: None, consumers: None, flaw: None })
 }
 
-/// Checks the type and the delivery limit of an existing queue. AMQP cannot read a queue's
+/// Whether an existing queue is a quorum queue with this limit. AMQP cannot read a queue's
 /// arguments, so this redeclares the queue, which succeeds only if they match.
+async fn has_delivery_limit(connection: &Connection, queue: &Queue, limit: DeliveryLimit) -> Result<bool, BrokerError> {
+    Ok(queue.queue_type.is_some() && redeclare(connection, &queue.name, queue.quorum_arguments(limit)).await?.is_ok())
+}
+
+/// Checks the type of an existing queue by redeclaring it.
 async fn flaw_of(
     connection: &Connection,
     queue: &Queue,
     unlimited: DeliveryLimit,
 ) -> Result<Option<Flaw>, BrokerError> {
-    let finite = unlimited.other();
-    if queue.queue_type.is_some() && redeclare(connection, &queue.name, queue.quorum_arguments(finite)).await?.is_ok() {
-        return Ok(Some(Flaw::DeliveryLimit(finite)));
-    }
     let declared = redeclare(connection, &queue.name, queue.ways(unlimited).swap_remove(0)).await?;
     // Missing permissions are reported separately, and other mismatches by the replica that starts.
     Ok(declared.is_err_and(|error| is_of_other_type(&error)).then_some(Flaw::OtherType))

@@ -1,7 +1,7 @@
 //! Quorum queues: unlimited redelivery, and sharing queues with replicas of release 1660ea6.
 
 use dayfly_amqp::Names;
-use dayfly_engine::amqp::{self, DeliveryLimit, Flaw, QueueType};
+use dayfly_engine::amqp::{self, DeliveryLimit, QueueType};
 use dayfly_engine::contract::{Route, Verdict};
 use lapin::options::{QueueDeclareOptions, QueueDeleteOptions};
 use lapin::types::{AMQPValue, FieldTable};
@@ -61,8 +61,8 @@ async fn existing_queues_attach_and_the_doctor_flags_a_finite_limit_until_they_a
         }
         let is_version_3 = amqp::inspect(&cluster.config).await.expect("it connects").version.starts_with("3.");
         let is_finite = is_version_3 == (limit == DeliveryLimit::MinusOne);
-        let expected = vec![Flaw::DeliveryLimit(limit); if is_finite { queues.len() } else { 0 }];
-        assert_eq!(flaws(&cluster).await, expected, "{limit:?}");
+        let expected = vec![limit; if is_finite { queues.len() } else { 0 }];
+        assert_eq!(finite_limits(&cluster).await, expected, "{limit:?}");
 
         let mut peer = cluster.attach_for("a", RETENTION_MS).await;
         assert_eq!(peer.publish(Route::Everyone, b"1").await, Verdict::Confirmed);
@@ -74,7 +74,7 @@ async fn existing_queues_attach_and_the_doctor_flags_a_finite_limit_until_they_a
         }
         peer.broken().await;
         cluster.attach_for("a", RETENTION_MS).await.link.detach().await;
-        assert_eq!(flaws(&cluster).await, [], "{limit:?}");
+        assert_eq!(finite_limits(&cluster).await, [], "{limit:?}");
         cluster.purge(&["a"]).await;
     }
 }
@@ -118,9 +118,11 @@ async fn quorum_cluster() -> Cluster {
     Cluster::with("quorum", |config| config.queue_type = QueueType::Quorum).await
 }
 
-async fn flaws(cluster: &Cluster) -> Vec<Flaw> {
-    let inspection = amqp::inspect_with_inboxes(&cluster.config, &["a".to_owned()]).await.expect("it connects");
-    inspection.found.into_iter().filter_map(|found| found.flaw).collect()
+async fn finite_limits(cluster: &Cluster) -> Vec<DeliveryLimit> {
+    let (inspection, limits) =
+        amqp::inspect_with_inboxes(&cluster.config, &["a".to_owned()]).await.expect("it connects");
+    assert!(inspection.found.iter().all(|found| found.flaw.is_none()), "{inspection:?}");
+    limits.into_values().collect()
 }
 
 async fn connect() -> Connection {
