@@ -105,8 +105,8 @@ impl Drop for Waiting {
     }
 }
 
-/// Serves connections until `over` becomes true. It then stops accepting new ones, and gives open
-/// connections a grace period to finish.
+/// Serves connections until `over` becomes true. It then stops accepting new ones, and waits for
+/// open connections until a grace period has passed.
 pub async fn serve<H: House>(
     listener: TcpListener,
     server: Server<H>,
