@@ -55,17 +55,18 @@ pub fn capture(command: &mut Command) -> Result<String> {
 
 /// Runs a program that may hang, and kills it after a time, which is an error.
 pub fn run_within(command: &mut Command, limit: Duration) -> Result<()> {
-    match status_within(command, limit)? {
+    match status_within(command, limit, || false)? {
         Some(status) => expect_success(command, status),
         None => bail!("{} took longer than {} s", name(command), limit.as_secs()),
     }
 }
 
-/// The same, whatever comes of it; none, if it was killed.
-pub fn status_within(command: &mut Command, limit: Duration) -> Result<Option<ExitStatus>> {
+/// Runs a program until it exits, `limit` passes or `stop` returns true. In the last two cases it
+/// kills the program and returns `None`.
+pub fn status_within(command: &mut Command, limit: Duration, stop: impl Fn() -> bool) -> Result<Option<ExitStatus>> {
     let mut child = command.stdin(Stdio::null()).spawn().with_context(|| format!("cannot run {}", name(command)))?;
     let deadline = Instant::now() + limit;
-    while Instant::now() < deadline {
+    while Instant::now() < deadline && !stop() {
         if let Some(status) = child.try_wait()? {
             return Ok(Some(status));
         }

@@ -194,16 +194,23 @@ fn run(program: &Path, filter: Option<&str>, folder: &Path) -> Result<Fate> {
     test.args(filter).current_dir(folder).env("CARGO_MANIFEST_DIR", folder).env("DAYFLY_SEEDS", SEEDS);
     test.env_remove("RUST_BACKTRACE").env_remove("DAYFLY_BLESS");
     test.stdout(fs::File::create(&log)?).stderr(Stdio::null());
-    let Some(status) = command::status_within(&mut test, LIMIT)? else { return Ok(Fate::Hung) };
-    let text = fs::read_to_string(&log)?;
-    let failed = |line: &str| line.strip_prefix("test ")?.strip_suffix(" ... FAILED").map(str::to_owned);
-    let failed: Vec<String> = text.lines().filter_map(failed).collect();
-    match (status.success(), failed.is_empty()) {
-        (true, true) => Ok(Fate::Survived),
-        (false, false) => Ok(Fate::Found(failed)),
-        (false, true) => Ok(Fate::Found(vec![format!("a crash of the test program ({status})")])),
-        (true, false) => bail!("the test program succeeds, and names failed tests"),
+    let failed = || failed_tests(&fs::read_to_string(&log).unwrap_or_default());
+    // One failing test detects the mutation, so the remaining tests need not run.
+    let status = command::status_within(&mut test, LIMIT, || !failed().is_empty())?;
+    let failed = failed();
+    match (status, failed.is_empty()) {
+        (Some(status), false) if status.success() => bail!("the test program succeeds, and names failed tests"),
+        (_, false) => Ok(Fate::Found(failed)),
+        (None, true) => Ok(Fate::Hung),
+        (Some(status), true) if status.success() => Ok(Fate::Survived),
+        (Some(status), true) => Ok(Fate::Found(vec![format!("a crash of the test program ({status})")])),
     }
+}
+
+/// The names of the tests that libtest's `output` reports as failed.
+fn failed_tests(output: &str) -> Vec<String> {
+    let name = |line: &str| line.strip_prefix("test ")?.strip_suffix(" ... FAILED").map(str::to_owned);
+    output.lines().filter_map(name).collect()
 }
 
 fn bench_manifest(manifest: &str) -> Result<String> {
