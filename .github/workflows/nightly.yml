@@ -33,6 +33,15 @@ jobs:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
       - run: cargo xtask soak --minutes 30
+  mutations:
+    runs-on: ubuntu-latest
+    timeout-minutes: 180
+    container:
+      image: rust:1.95-bookworm
+      options: --init
+    steps:
+      - uses: actions/checkout@v4
+      - run: cargo xtask mutations
   fuzz:
     runs-on: ubuntu-latest
     timeout-minutes: 120

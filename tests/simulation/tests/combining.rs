@@ -128,6 +128,15 @@ fn rounds_of_seconds_start_no_repair() {
 
 #[test]
 fn a_share_that_the_broker_loses_is_noticed_though_nobody_writes_after_it() {
+    // The writer publishes a recent share again itself. Once a combined frame has arrived more than
+    // a second after the share, only the comparison of state digests can find the loss.
+    for delay_ms in [0, 1_500] {
+        recovers_lost_share(delay_ms);
+    }
+}
+
+/// Drops one share, writes at another replica `delay_ms` later, and expects the cluster to converge.
+fn recovers_lost_share(delay_ms: u64) {
     let (mut cluster, ids) = members(combining(), 4);
     cluster.run_for(10_000).expect("a run");
     operate(&mut cluster, ids[1], "lost", DataType::GCounter, Deed::Count(1));
@@ -139,6 +148,7 @@ fn a_share_that_the_broker_loses_is_noticed_though_nobody_writes_after_it() {
     let lost = cluster.broker.take(&combiner, usize::MAX, cluster.time()).expect("it is for the combiner");
     assert_eq!(lost.source, Source::Combiner);
     cluster.broker.acknowledge(&combiner, &[lost.tag], cluster.time());
+    cluster.run_for(delay_ms).expect("a run");
     operate(&mut cluster, ids[2], "other", DataType::GCounter, Deed::Count(1));
     cluster.run_for(1_000).expect("a run");
     assert!(value(&mut cluster, ids[3], "lost", DataType::GCounter).is_null(), "it is lost");

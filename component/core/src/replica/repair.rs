@@ -244,3 +244,70 @@ fn request_member_list(node: &mut Node, peer: &str, turn: &Turn<'_>) {
 fn serve_equal(ask: &Ask) -> Served {
     Served { answers: vec![Answer::of_all(ask.session)], only: Some(DotSet::default()), knows_more: false }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Config;
+    use crate::ids::clock::Stamp;
+    use crate::ids::dot::WriterId;
+    use crate::store::{Store, Write};
+    use crate::time::Timestamp;
+    use crate::types::operation::Operation;
+    use crate::values::cell::DataType;
+    use crate::wire::chunk::Chunk;
+
+    fn config() -> Config {
+        Config {
+            cluster: "test".into(),
+            name: Some("reader".into()),
+            host: "native".into(),
+            region: String::new(),
+            zone: String::new(),
+            component_hash: String::new(),
+            frame_bytes: 65_536,
+            retention_ms: 7_200_000,
+            skew_ms: 60_000,
+            burst_ms: 0,
+            repair_bytes: 1 << 20,
+            bootstrap_ms: 1_000,
+            store_bytes: 1 << 20,
+            combine_above: 0,
+            combine_ms: 50,
+            log_bytes: 0,
+        }
+    }
+
+    /// Increments a counter under enough writers for a packed encoding, and returns the delta.
+    fn increment(store: &mut Store) -> Chunk {
+        let mut dots = DotSet::default();
+        for head in 1..=16 {
+            let mut write = Write::begin(store, WriterId(7 << 96 | head << 88), usize::MAX);
+            crate::types::apply(&mut write, "visits", DataType::GCounter, &Operation::Increment(1), Stamp::default())
+                .expect("the store has room");
+            dots.extend(&write.commit());
+        }
+        store.extract(&dots)
+    }
+
+    #[test]
+    fn counter_delta_of_unknown_writer_is_applied_after_repair() {
+        let mut sender = Store::new();
+        let first = increment(&mut sender);
+        let mut second = increment(&mut sender);
+        let packed = Tally::take(&mut second, |writer| Some(sender.head_bits(writer)));
+        let mut turn = Turn { now: Timestamp(1_000), chance: &mut || 1 };
+        let mut node = Node::new(config(), &mut turn);
+        let mut anti_entropy = AntiEntropy::new(true);
+
+        anti_entropy.join_tally(&mut node, packed);
+        assert!(anti_entropy.has_unread());
+
+        // The repair response was built before the second increment.
+        node.store.join(&first);
+        anti_entropy.has_gained = true;
+        assert_ne!(node.store.root(), sender.root());
+        anti_entropy.announce(&mut node, &turn);
+        assert_eq!(node.store.root(), sender.root());
+    }
+}
