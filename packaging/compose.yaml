@@ -1,5 +1,5 @@
 # Three nodes at http://127.0.0.1:8081 to 8083, and their RabbitMQ: docker compose -f packaging/compose.yaml up
-# Before you publish the ports to other machines, set DAYFLY_TOKEN_KEYS (docs/security.md).
+# Before you publish the ports to other machines, set DAYFLY_TOKEN_KEYS (docs/guides/security.md).
 
 x-node: &node
   image: dayfly:0.1.0

@@ -189,7 +189,7 @@ impl Application {
     pub fn status(&self) -> Result<Status> {
         let answer = self.get("/v1/status")?;
         ensure!(answer.status == 200, "{} {}", answer.status, String::from_utf8_lossy(&answer.body));
-        serde_json::from_slice(&answer.body).context("the status is not as docs/http-api.md has it")
+        serde_json::from_slice(&answer.body).context("the status is not as docs/reference/http-api.md has it")
     }
 
     /// Keeps an instance awake by a linger request, and waits until that is over. Gives its lines.

@@ -211,7 +211,7 @@ impl Function {
     pub fn status(&self) -> Result<Status> {
         let answer = self.get("/v1/status")?;
         ensure!(answer.status == 200, "{answer:?}");
-        serde_json::from_slice(&answer.body).context("the status is not as docs/http-api.md has it")
+        serde_json::from_slice(&answer.body).context("the status is not as docs/reference/http-api.md has it")
     }
 
     /// Whether the platform has stopped it.

@@ -102,7 +102,7 @@ impl Node {
     /// Its status.
     pub fn status(&self) -> Result<Status> {
         let answer = self.client()?.get("/v1/status")?;
-        serde_json::from_slice(&answer.body).context("the status is not as docs/http-api.md has it")
+        serde_json::from_slice(&answer.body).context("the status is not as docs/reference/http-api.md has it")
     }
 
     /// Waits until it has the whole database and the broker.

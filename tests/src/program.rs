@@ -197,7 +197,7 @@ impl ProgramStage {
     fn status(&mut self, label: &str) -> Result<Status> {
         let request = Request { method: "GET".into(), path: "/v1/status".into(), ..Request::default() };
         let answer = self.request(label, &request, false)?;
-        serde_json::from_slice(&answer.body).context("the status is not as docs/http-api.md has it")
+        serde_json::from_slice(&answer.body).context("the status is not as docs/reference/http-api.md has it")
     }
 
     /// Deletes every key, so that the program can serve another scenario.

@@ -268,7 +268,7 @@ impl SteppedStage {
         let id = self.find(label, Phase::Awake)?;
         let request = Request { method: "GET".into(), path: "/v1/status".into(), ..Request::default() };
         let response = self.world.invoke(id, &to_core(&request))?;
-        serde_json::from_slice(&response.body).context("the status is not as docs/http-api.md has it")
+        serde_json::from_slice(&response.body).context("the status is not as docs/reference/http-api.md has it")
     }
 
     /// Groups of replicas that are of one cluster, awake, and hear each other.

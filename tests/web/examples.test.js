@@ -69,7 +69,7 @@ test("the presence page outlives a replica, and drops who has left", async (t) =
 
 test("the quickstart has the presence page as it is tested", async () => {
   const page = await readFile(`${cwd}/presence/index.html`, "utf8");
-  assert.ok((await readFile(`${ROOT}/docs/quickstart.md`, "utf8")).includes(page));
+  assert.ok((await readFile(`${ROOT}/docs/getting-started.md`, "utf8")).includes(page));
 });
 
 test("Lambda and Spin share a counter", async (t) => {

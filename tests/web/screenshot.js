@@ -1,4 +1,4 @@
-// Makes docs/page.png.
+// Makes docs/guides/console.png.
 
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -22,5 +22,5 @@ test("screenshot", async (t) => {
     await sleep(30 + 20 * Math.sin(step / 40));
   }
   await shows(page, "#live", "watching");
-  await page.screenshot({ path: `${ROOT}/docs/page.png`, fullPage: true });
+  await page.screenshot({ path: `${ROOT}/docs/guides/console.png`, fullPage: true });
 });

@@ -117,7 +117,7 @@ enum Task {
     Component,
     /// Make a Debian package, wheels, npm tarballs and a container image in target/package, or what a subcommand names.
     ///
-    /// docs/install.md describes them.
+    /// docs/guides/install.md describes them.
     #[command(args_conflicts_with_subcommands = true)]
     Package {
         #[command(subcommand)]

@@ -1,4 +1,4 @@
-//! The HTTP API of `docs/http-api.md` as a layer of its own: `parse` makes a checked `Call` of a request, `Answer`
+//! The HTTP API of `docs/reference/http-api.md` as a layer of its own: `parse` makes a checked `Call` of a request, `Answer`
 //! has the bytes of an answer. Neither knows a replica; what lies between is `replica.rs`.
 //!
 //! A request with several faults is refused for the first one in this order: path, method, a body where none belongs,

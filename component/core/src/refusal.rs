@@ -24,7 +24,7 @@ pub fn excerpt(json: &str) -> Cow<'_, str> {
     }
 }
 
-/// A refusal, as `docs/http-api.md` lists them.
+/// A refusal, as `docs/reference/http-api.md` lists them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// The body is not JSON, or nests too deep.

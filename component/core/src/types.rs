@@ -1,4 +1,4 @@
-//! The types of values: what an operation writes and how entries read. `docs/http-api.md` lists types and
+//! The types of values: what an operation writes and how entries read. `docs/reference/http-api.md` lists types and
 //! operations. Each file is one family; this one holds what they share.
 
 pub mod bound;

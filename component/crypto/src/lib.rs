@@ -1,4 +1,4 @@
-//! All cryptography of Dayfly: access tokens, and the sealing of frames and stored state. `docs/security.md` describes both.
+//! All cryptography of Dayfly: access tokens, and the sealing of frames and stored state. `docs/guides/security.md` describes both.
 //!
 //! The component verifies and seals with it, and the program makes tokens. It reads no clock and no randomness. No error repeats a key
 //! or a token.

@@ -1,4 +1,4 @@
-//! Whether an answer is the one that a scenario expects, and one at all that docs/http-api.md permits.
+//! Whether an answer is the one that a scenario expects, and one at all that docs/reference/http-api.md permits.
 
 use anyhow::{Context, Result, bail, ensure};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -8,7 +8,7 @@ use crate::http::Answer;
 use crate::step::Ask;
 use crate::text::{Text, Variables};
 
-/// Each status of an error with its codes, as docs/http-api.md has them.
+/// Each status of an error with its codes, as docs/reference/http-api.md has them.
 pub const CODES: [(u16, &[&str]); 11] = [
     (400, &["bad_json", "bad_request", "bad_key", "unknown_type", "bad_context"]),
     (401, &["no_token", "bad_token"]),

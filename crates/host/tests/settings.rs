@@ -17,7 +17,7 @@ fn read(host: &'static str, given: &[(&str, &str)]) -> Result<ReplicaSettings, S
 
 #[test]
 fn the_settings_page_is_current() {
-    dayfly_test_support::manual::assert_has_table("settings.md", &render::manual());
+    dayfly_test_support::manual::assert_has_table("reference/settings.md", &render::manual());
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What the host answers in place of a replica, in the form of the API's errors (docs/http-api.md).
+//! What the host answers in place of a replica, in the form of the API's errors (docs/reference/http-api.md).
 
 use hyper::http::{Response, StatusCode, header};
 

@@ -278,7 +278,7 @@ async fn read(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>, Refusa
     }
 }
 
-/// Whether the API may look at this header (docs/http-api.md). Browsers send a dozen others, and each would be copied into the
+/// Whether the API may look at this header (docs/reference/http-api.md). Browsers send a dozen others, and each would be copied into the
 /// component.
 fn is_for_the_api(name: &HeaderName, value: &HeaderValue) -> bool {
     match name.as_str() {

@@ -53,7 +53,7 @@ pub fn empty_stream() -> Value {
     json!({ "statusCode": 200, "headers": headers, "body": body, "isBase64Encoded": false })
 }
 
-/// An error of the host, in the form of the API's errors (docs/http-api.md), with a header if there is one.
+/// An error of the host, in the form of the API's errors (docs/reference/http-api.md), with a header if there is one.
 pub fn error(status: u16, code: &str, message: &str, header: Option<(&str, &str)>) -> Value {
     let mut answer = json(status, &dayfly_host::http::error_body(code, message));
     if let Some((name, value)) = header {

@@ -14,7 +14,7 @@ import threading
 import time
 
 TEMPLATE = pathlib.Path(__file__).parent / "sam/template.yaml"
-GUIDE = pathlib.Path(__file__).parent.parent / "README.md"
+GUIDE = pathlib.Path(__file__).resolve().parents[3] / "docs/guides/lambda.md"
 ZIP = b"stands for the zip"
 # The tool asks once a week whether there is a later one of its kind.
 ASKED_JUST_NOW = json.dumps({"lastVersionCheck": time.time()})

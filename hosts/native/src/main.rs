@@ -49,7 +49,7 @@ Examples:
   dayfly keep lambda:dayfly@eu-west-1=4          four replicas of a function on AWS Lambda, kept awake
   dayfly doctor --broker amqp://me:secret@host/  whether that broker can carry it
   dayfly experiment run gset                     a replication experiment: real replicas in a modelled world
-  dayfly conformance --url https://host/         whether a deployment keeps what docs/http-api.md promises
+  dayfly conformance --url https://host/         whether a deployment keeps what docs/reference/http-api.md promises
   dayfly token make --may read --prefix cart/    an access token, for a cluster with --token-keys
   dayfly config                                  what holds, and where it came from
 
@@ -70,7 +70,7 @@ Exit codes:
 /// replicas on AWS Lambda and elsewhere awake; `precompile` makes what a host without a compiler runs; `experiment` runs
 /// thousands of replicas in a modelled world; `conformance` checks any deployment. `doctor` and `purge` look after the broker, `config` after the settings. The other commands are a client and speak HTTP to any
 /// Dayfly cluster, by default the one that `up` runs on this machine. The full HTTP interface is described in
-/// docs/http-api.md.
+/// docs/reference/http-api.md.
 #[derive(Debug, Parser)]
 #[command(name = "dayfly", version, after_help = AFTER_HELP, arg_required_else_help = true)]
 struct Program {

@@ -1,4 +1,4 @@
-//! What docs/object-store.md promises, on the real programs, a real RabbitMQ and a real S3-compatible server.
+//! What docs/guides/object-store.md promises, on the real programs, a real RabbitMQ and a real S3-compatible server.
 
 mod garage;
 mod proxy;

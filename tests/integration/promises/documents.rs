@@ -9,13 +9,13 @@ use wit_parser::{Resolve, SourceMap, TypeDefKind};
 
 use crate::markdown::{Block, blocks, code, only_table, pieces, section, sentences, titles};
 
-/// The head of docs/guarantees.md's table of what a write survives.
+/// The head of docs/reference/guarantees.md's table of what a write survives.
 pub const SURVIVES_HEAD: [&str; 3] = ["what happens", "a confirmed write", "proven by"];
 
 /// The section that it stands in.
 pub const SURVIVES_TITLE: &str = "What a write survives";
 
-/// The sections of docs/http-api.md; another one would have to be read as well.
+/// The sections of docs/reference/http-api.md; another one would have to be read as well.
 const HTTP_TITLES: [&str; 6] = ["Keys and types", "Requests", "Headers", "Large values", "Waiting", "Errors"];
 
 /// Words that say what a bound counts.
@@ -30,7 +30,7 @@ pub struct Chapter {
     pub promises: Vec<String>,
 }
 
-/// What docs/guarantees.md promises.
+/// What docs/reference/guarantees.md promises.
 pub fn guarantees(document: &str) -> Result<Vec<Chapter>> {
     let survives = blocks(section(document, Some(SURVIVES_TITLE))?)?;
     let mut promises = Vec::new();
@@ -47,13 +47,16 @@ pub fn guarantees(document: &str) -> Result<Vec<Chapter>> {
         concurrent.extend(code(&row[0])?.iter().map(|name| format!("concurrent: {name}")));
     }
     let chapters = vec![
-        Chapter { title: "docs/guarantees.md, what a write survives", promises },
-        Chapter { title: "docs/guarantees.md, types: what becomes of concurrent writes", promises: concurrent },
+        Chapter { title: "docs/reference/guarantees.md, what a write survives", promises },
+        Chapter {
+            title: "docs/reference/guarantees.md, types: what becomes of concurrent writes",
+            promises: concurrent,
+        },
     ];
     checked(chapters)
 }
 
-/// What docs/http-api.md promises.
+/// What docs/reference/http-api.md promises.
 pub fn http_api(document: &str) -> Result<Vec<Chapter>> {
     ensure!(titles(document) == HTTP_TITLES, "the sections are {:?} in place of {HTTP_TITLES:?}", titles(document));
     let part = |title| blocks(section(document, title)?).with_context(|| format!("in {title:?}"));
@@ -88,17 +91,17 @@ pub fn http_api(document: &str) -> Result<Vec<Chapter>> {
     let headers = header_rows.iter().map(|row| Ok(format!("header: {}", header_name(&first_code(&row[0])?))));
     let errors = codes.iter().map(|(status, code)| format!("error: {status} {code}")).collect();
     let chapters = vec![
-        Chapter { title: "docs/http-api.md, operations of each type", promises: operations(&types)? },
-        Chapter { title: "docs/http-api.md, requests", promises: request_promises(&request_rows)? },
-        Chapter { title: "docs/http-api.md, headers", promises: headers.collect::<Result<_>>()? },
-        Chapter { title: "docs/http-api.md, errors", promises: errors },
-        Chapter { title: "docs/http-api.md, bounds", promises: bounds },
-        Chapter { title: "docs/http-api.md, sentence by sentence", promises: says },
+        Chapter { title: "docs/reference/http-api.md, operations of each type", promises: operations(&types)? },
+        Chapter { title: "docs/reference/http-api.md, requests", promises: request_promises(&request_rows)? },
+        Chapter { title: "docs/reference/http-api.md, headers", promises: headers.collect::<Result<_>>()? },
+        Chapter { title: "docs/reference/http-api.md, errors", promises: errors },
+        Chapter { title: "docs/reference/http-api.md, bounds", promises: bounds },
+        Chapter { title: "docs/reference/http-api.md, sentence by sentence", promises: says },
     ];
     checked(chapters)
 }
 
-/// Each status with each of its codes, in the order of docs/http-api.md.
+/// Each status with each of its codes, in the order of docs/reference/http-api.md.
 pub fn codes(document: &str) -> Result<Vec<(String, String)>> {
     error_codes(&blocks(section(document, Some("Errors"))?)?)
 }

@@ -1,4 +1,4 @@
-//! Every promise that docs/guarantees.md and wit/ make is proven by a scenario or a named test. The promises are read off the
+//! Every promise that docs/reference/guarantees.md and wit/ make is proven by a scenario or a named test. The promises are read off the
 //! documents, not listed here: one that is added needs a proof. Scenarios say what they prove in
 //! their field `proves`, `tests/promises.toml` says it of tests.
 //!
@@ -18,8 +18,8 @@ use dayfly_conformance::expectation::CODES;
 
 use crate::documents::Chapter;
 
-const GUARANTEES: &str = "docs/guarantees.md";
-const HTTP_API: &str = "docs/http-api.md";
+const GUARANTEES: &str = "docs/reference/guarantees.md";
+const HTTP_API: &str = "docs/reference/http-api.md";
 const TESTS_README: &str = "tests/README.md";
 
 fn root() -> PathBuf {

@@ -1,4 +1,4 @@
-//! The tables that say which scenario or test proves which promise, in docs/guarantees.md and in tests/README.md.
+//! The tables that say which scenario or test proves which promise, in docs/reference/guarantees.md and in tests/README.md.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -43,7 +43,7 @@ pub fn with_promises(document: &str, chapters: &[Chapter], proofs: &Proofs) -> R
     Ok(format!("{out}\n{END}{after}"))
 }
 
-/// docs/guarantees.md with the last column of its table of what a write survives as it must be.
+/// docs/reference/guarantees.md with the last column of its table of what a write survives as it must be.
 pub fn with_guarantees(document: &str, proofs: &Proofs) -> Result<String> {
     let survives = section(document, Some(SURVIVES_TITLE))?;
     let mut rows = 0;

@@ -1,4 +1,4 @@
-//! What docs/security.md promises, on the real programs and a real RabbitMQ.
+//! What docs/guides/security.md promises, on the real programs and a real RabbitMQ.
 
 mod sealing;
 mod secrets;

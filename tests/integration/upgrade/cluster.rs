@@ -202,7 +202,7 @@ impl<'e> Cluster<'e> {
         let is_all_understood = dropped("broken").is_some_and(|broken| broken <= brief)
             && (dropped("other_cluster"), dropped("other_version")) == (Some(0), Some(0));
         ensure!(is_all_understood, "{name} did not understand some frames: {body}");
-        serde_json::from_value(body).context("the status is not as docs/http-api.md has it")
+        serde_json::from_value(body).context("the status is not as docs/reference/http-api.md has it")
     }
 
     /// How many questions were put briefly. Earlier replicas drop them as broken, and are asked at length then.

@@ -1,4 +1,4 @@
-//! All features at once, checked against a reference model of `docs/guarantees.md`.
+//! All features at once, checked against a reference model of `docs/reference/guarantees.md`.
 //!
 //! One seed decides a few keys of any type, the writes to them (with TTLs, retries and deletions),
 //! and the faults. The model sees only requests, responses and the injected faults. It cannot know

@@ -1,5 +1,5 @@
 //! What operations do, in plain words: which observed entries an operation drops and which it puts, as
-//! `docs/http-api.md` have it. It is written from that text and shares nothing with the core but the names of cells.
+//! `docs/reference/http-api.md` have it. It is written from that text and shares nothing with the core but the names of cells.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -2,7 +2,7 @@
 //! its own. They run next to the main load and under the same faults.
 //!
 //! `ttl.rs` and `retry.rs` are the scripts, and `client.rs` sends their requests. `item.rs` and
-//! `model.rs` compute the expected values from docs/guarantees.md. A case checks responses while it
+//! `model.rs` compute the expected values from docs/reference/guarantees.md. A case checks responses while it
 //! runs and leaves a `Record`, which the next checkpoint compares with every host.
 
 mod client;

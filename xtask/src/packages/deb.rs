@@ -35,7 +35,7 @@ pub(super) fn make(staging: &Staging<'_>) -> Result<()> {
     write(&debian.join("changelog"), &changelog)?;
     write(&documents.join("changelog"), &changelog)?;
     staging.copy("CHANGELOG.md", &documents.join("NEWS"))?;
-    staging.copy("docs/http-api.md", &documents.join("http-api.md"))?;
+    staging.copy("docs/reference/http-api.md", &documents.join("http-api.md"))?;
     command::run(tool("gzip").args(["-9", "--no-name", "--recursive"]).args([&pages, &documents]))?;
     staging.copy("packaging/debian/copyright", &documents.join("copyright"))?;
 

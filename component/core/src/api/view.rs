@@ -1,4 +1,4 @@
-//! What `/v1/members` and `/v1/status` show. `docs/http-api.md` explains the fields.
+//! What `/v1/members` and `/v1/status` show. `docs/reference/http-api.md` explains the fields.
 
 use serde::Serialize;
 

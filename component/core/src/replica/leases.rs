@@ -1,4 +1,4 @@
-//! Getting the rights for decrements of bounded counters. `docs/bounded-counters.md` has the protocol and what it rests on.
+//! Getting the rights for decrements of bounded counters. `docs/guides/bounded-counters.md` has the protocol and what it rests on.
 //!
 //! It is mutual exclusion by "write your flag, then read the others": a confirmed lease is in every inbox, and the probe behind it reads
 //! the own inbox to its end. Conflicts are settled as in Lamport's one-bit algorithm: later leases give way, and earlier ones wait for that.

@@ -1,4 +1,4 @@
-//! Handing triggers that are due to one replica, and acting as that replica. `docs/triggers.md` tells why that happens once.
+//! Handing triggers that are due to one replica, and acting as that replica. `docs/guides/triggers.md` tells why that happens once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -1,4 +1,4 @@
-//! The definitions of triggers, as `docs/triggers.md` has them.
+//! The definitions of triggers, as `docs/guides/triggers.md` has them.
 
 use super::call::Post;
 use super::url::Url;

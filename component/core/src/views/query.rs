@@ -1,4 +1,4 @@
-//! The definitions of views, as `docs/views.md` has them.
+//! The definitions of views, as `docs/guides/views.md` has them.
 
 use std::cmp::Ordering::{Equal, Greater, Less};
 

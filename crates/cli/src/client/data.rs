@@ -168,7 +168,7 @@ pub fn key_name(text: &str) -> Result<String, String> {
     if (1..=1024).contains(&text.len()) { Ok(text.to_owned()) } else { Err("a name has 1 to 1,024 bytes".to_owned()) }
 }
 
-/// The tag of a key that does not exist (docs/http-api.md).
+/// The tag of a key that does not exist (docs/reference/http-api.md).
 const ABSENT: &str = "\"absent\"";
 
 /// Reads how long something lasts, as JSON.

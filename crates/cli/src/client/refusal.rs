@@ -12,7 +12,7 @@ const FOREIGN_EXCERPT_CHARS: usize = 200;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     pub status: u16,
-    /// The code of `docs/http-api.md`; none if what answered was not Dayfly.
+    /// The code of `docs/reference/http-api.md`; none if what answered was not Dayfly.
     pub code: Option<String>,
     /// The message for people; for a foreign answer an excerpt of it. Nothing is decided by its wording but which
     /// operation of a batch it is about.

@@ -12,7 +12,7 @@ use super::{Failure, text};
 
 const STATUS_HELP: &str = "\
 Any awake replica answers; --replica asks a certain one. Equal roots mean equal states. What the lines mean is written
-in docs/http-api.md. `writers` counts the writers that the state still names, `folding.folded` those that are forgotten;
+in docs/reference/http-api.md. `writers` counts the writers that the state still names, `folding.folded` those that are forgotten;
 `folding.waits_for` and `folding.member` say what holds folding back.
 
 Examples:

@@ -17,7 +17,7 @@ const HELP: &str = r#"A definition has "when": {"type", "key", "until"} or {"vie
   "write": [OPERATION, …]       a batch, applied once
   "call": {"url": URL}          a POST, at least once, to a host in the replicas' --trigger-hosts
   "invoke": {"function": ARN}   the same for a function on AWS Lambda
-It fires once for each definition; defining the same again changes nothing. See docs/triggers.md.
+It fires once for each definition; defining the same again changes nothing. See docs/guides/triggers.md.
 
 Examples:
   dayfly trigger define stop '{"when": {"type": "gcounter", "key": "shown", "until": 1000},

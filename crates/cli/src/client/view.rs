@@ -9,7 +9,7 @@ use super::watch::{self, FollowArgs};
 
 const HELP: &str = r#"A definition is {"from": SOURCE, "steps": [STEP, …]}.
   SOURCE   {"prefix": P}, {"type": T, "key": K} or {"view": NAME}
-  STEP     filter, map, distinct, count, sum, min, max, top, union, intersection, product; see docs/views.md
+  STEP     filter, map, distinct, count, sum, min, max, top, union, intersection, product; see docs/guides/views.md
 
 Examples:
   dayfly view define leaders '{"from": {"prefix": "score/"}, "steps": [{"top": 3, "by": "/value"}]}'

@@ -2,7 +2,7 @@
 
 use super::{Default, Kind, SPIN, Setting, spin_variable, table};
 
-/// The body of `docs/settings.md`.
+/// The body of `docs/reference/settings.md`.
 pub fn manual() -> String {
     let mut page = String::new();
     for section in table::ALL.chunk_by(|a, b| a.heading == b.heading) {

@@ -12,7 +12,7 @@ pub const SERIES_REPLICAS_MAX: usize = 64;
 
 /// What is read of `GET /v1/status`. A replica that is frozen is not asked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[allow(missing_docs, reason = "docs/http-api.md describes these fields of `/v1/status`")]
+#[allow(missing_docs, reason = "docs/reference/http-api.md describes these fields of `/v1/status`")]
 pub struct Status {
     /// The digest of its state: equal roots mean equal states.
     pub root: String,
@@ -39,7 +39,7 @@ pub struct Status {
 
 /// What fills the store, and the limits, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[allow(missing_docs, reason = "docs/http-api.md describes these fields of `/v1/status`")]
+#[allow(missing_docs, reason = "docs/reference/http-api.md describes these fields of `/v1/status`")]
 pub struct Usage {
     pub data: u64,
     pub sequenced_keys: u64,

@@ -4,7 +4,7 @@
 #   sam deploy --guided --language-extensions --template-file hosts/lambda/templates/sam/template.yaml \
 #       --capabilities CAPABILITY_IAM CAPABILITY_AUTO_EXPAND
 #
-# hosts/lambda/README.md tells how to get a broker, what the schedule guarantees, and what all this costs.
+# docs/guides/lambda.md tells how to get a broker, what the schedule guarantees, and what all this costs.
 AWSTemplateFormatVersion: "2010-09-09"
 Transform:
   # One schedule for each slot, below.
@@ -278,7 +278,7 @@ Resources:
 
 Outputs:
   Url:
-    Description: The database, as docs/http-api.md describes it
+    Description: The database, as docs/reference/http-api.md describes it
     Value: !GetAtt ReplicaUrl.FunctionUrl
   FunctionName:
     Description: For `dayfly keep`, as lambda:NAME@REGION=N

@@ -3,7 +3,7 @@
 #   cargo xtask package lambda
 #   cd hosts/lambda/templates/terraform && terraform init && terraform apply -var broker_secret=dayfly-broker
 #
-# hosts/lambda/README.md tells how to get a broker, what the schedule guarantees, and what all this costs.
+# docs/guides/lambda.md tells how to get a broker, what the schedule guarantees, and what all this costs.
 
 terraform {
   required_version = ">= 1.5"

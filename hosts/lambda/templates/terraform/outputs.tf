@@ -1,5 +1,5 @@
 output "url" {
-  description = "The database, as docs/http-api.md describes it."
+  description = "The database, as docs/reference/http-api.md describes it."
   value       = aws_lambda_function_url.replica.function_url
 }
 

@@ -1,4 +1,4 @@
-//! A cluster as far as its client can see: an HTTP server in this process that answers as `docs/http-api.md` says, keeps
+//! A cluster as far as its client can see: an HTTP server in this process that answers as `docs/reference/http-api.md` says, keeps
 //! values in memory, and fails as it is told to.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -13,5 +13,5 @@ fn the_manual_tells_each_metric() {
         format!("| `{name}` | {kind} | {help} |\n")
     });
     let table = "| metric | type | meaning |\n|---|---|---|\n".to_owned() + &rows.collect::<String>();
-    manual::assert_has_table("metrics.md", &table);
+    manual::assert_has_table("reference/metrics.md", &table);
 }

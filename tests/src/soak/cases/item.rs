@@ -1,4 +1,4 @@
-//! An item, in the sense of docs/guarantees.md: a key, a set element, or a field of a map or pair.
+//! An item, in the sense of docs/reference/guarantees.md: a key, a set element, or a field of a map or pair.
 //!
 //! A write to an item is described by one nonzero number. It is the amount for a counter and the
 //! value for a register. For a set or a flag only the sign matters: a negative write removes the

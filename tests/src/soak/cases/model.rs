@@ -1,4 +1,4 @@
-//! The rules of the section "TTLs" in docs/guarantees.md, for writes that each follow the last.
+//! The rules of the section "TTLs" in docs/reference/guarantees.md, for writes that each follow the last.
 //!
 //! A replica handles a request at some instant between its sending and its response. The model only
 //! uses that interval, so a slow machine makes it decide less, but never wrongly.

@@ -1,4 +1,4 @@
-//! Scripts for the sections "Retries" and "Deleting a counter" of docs/guarantees.md.
+//! Scripts for the sections "Retries" and "Deleting a counter" of docs/reference/guarantees.md.
 //!
 //! Duplicates may show until some replica has all attempts, so the value of a retried write is
 //! only compared at the checkpoint.

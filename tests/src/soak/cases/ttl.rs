@@ -1,4 +1,4 @@
-//! Scripts for the section "TTLs" of docs/guarantees.md.
+//! Scripts for the section "TTLs" of docs/reference/guarantees.md.
 
 use std::thread;
 use std::time::Duration;
