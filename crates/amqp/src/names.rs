@@ -18,11 +18,13 @@ impl Names {
     /// The names in this cluster.
     ///
     /// # Errors
-    /// It is no name of a cluster; the text tells what one is.
+    /// It is not a valid cluster name; the text tells what one is.
     pub fn new(cluster: &str) -> Result<Self, String> {
         let is_of_name = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_.".contains(c);
         if cluster.is_empty() || cluster.len() > 64 || !cluster.chars().all(is_of_name) {
-            return Err(format!("`{cluster}` is no name of a cluster: 1 to 64 of a-z, 0-9, -, _, ."));
+            return Err(format!(
+                "`{cluster}` is not a valid cluster name: use 1 to 64 characters from a-z, 0-9, -, _, ."
+            ));
         }
         let prefix = format!("dayfly.{cluster}");
         Ok(Self {
@@ -65,7 +67,7 @@ mod tests {
     fn what_is_no_name_is_refused() {
         for cluster in ["", "C", "a b", "ä", &"x".repeat(65)] {
             let reason = Names::new(cluster).expect_err("it is none");
-            assert!(reason.contains("is no name of a cluster"), "{reason}");
+            assert!(reason.contains("is not a valid cluster name"), "{reason}");
         }
         Names::new(&"x".repeat(64)).expect("it is just short enough");
     }

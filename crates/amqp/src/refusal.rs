@@ -72,21 +72,21 @@ impl Hints {
             // The same code also says that a limit is reached or that an acknowledgement came late, which passes.
             // The log's size follows from the store's, and what it holds may be the only copy.
             code::PRECONDITION_FAILED if is_of_other_size(said) => Refusal::Refused(format!(
-                "{doing}: the cluster's log exists with another size ({said}); give that size: it is the current number of bytes, \
-                 divided by 1048576, as log-mib"
+                "{doing}: the broker log already exists with a different size ({said}); set log-mib to its current \
+                 size in bytes divided by 1048576"
             )),
             code::PRECONDITION_FAILED if said.contains("inequivalent arg") => Refusal::Refused(format!(
-                "{doing}: it exists with other settings ({said}); {}, or remove what the cluster has on the broker with \
-                 `dayfly purge`",
+                "{doing}: it already exists with different settings ({said}); {}, or delete the cluster's queues and \
+                 exchange with `dayfly purge`",
                 self.other_settings
             )),
             code::ACCESS_REFUSED => Refusal::Refused(format!(
-                "{doing}: the user may not ({said}); give it the permissions configure, write and read on `^dayfly\\.`, \
-                 and write on `^amq\\.default$`"
+                "{doing}: permission denied ({said}); grant the user configure, write and read permissions on \
+                 `^dayfly\\.`, and write on `^amq\\.default$`"
             )),
             code::NOT_IMPLEMENTED => Refusal::Refused(format!("{doing}: {said}")),
             _ if is_of_node_down(code, said) => {
-                Refusal::Unreachable(format!("{doing}: the broker's node that has it is down ({said})"))
+                Refusal::Unreachable(format!("{doing}: the broker node that hosts the queue is down ({said})"))
             }
             // Among them NOT_FOUND: it was deleted meanwhile, and the next attempt declares it again.
             _ => Refusal::Unreachable(format!("{doing}: {said}")),
@@ -97,26 +97,26 @@ impl Hints {
     pub fn of_connecting(&self, address: &str, user: &str, vhost: &str, code: u16, said: &str) -> Refusal {
         match code {
             code::ACCESS_REFUSED => Refusal::Refused(format!(
-                "{address} does not accept this password for the user {user} ({said}); {} (`guest` may connect from the \
-                 broker's own machine only)",
+                "{address} rejected the password for user {user} ({said}); {} (`guest` can only connect from the \
+                 broker's own machine)",
                 self.credentials
             )),
             code::NOT_ALLOWED if said.contains("connection limit") => Refusal::Unreachable(format!(
-                "{address} takes no more connections ({said}); end some, or have the limit raised"
+                "{address} takes no more connections ({said}); close other connections or raise the limit"
             )),
             code::NOT_ALLOWED | code::INVALID_PATH => Refusal::Refused(format!(
-                "{address} does not let the user {user} into the vhost {vhost} ({said}); {}, and that the user has \
+                "{address} denied user {user} access to vhost {vhost} ({said}); {}, and that the user has \
                  permissions in that vhost",
                 self.vhost
             )),
-            _ => Refusal::Unreachable(format!("{address} ended the handshake: {said}")),
+            _ => Refusal::Unreachable(format!("{address} aborted the handshake: {said}")),
         }
     }
 
     /// Something else answers at this address.
     pub fn no_amqp(&self, address: &str) -> Refusal {
         Refusal::Refused(format!(
-            "what listens at {address} does not speak AMQP 0-9-1; check the port (if it is one for TLS, {})",
+            "the server at {address} does not speak AMQP 0-9-1; check the port (if it is a TLS port, {})",
             self.perhaps_tls
         ))
     }
@@ -124,7 +124,7 @@ impl Hints {
     /// The socket was closed before the handshake had come to its end. `said` is the system's word for it.
     pub fn closed_in_handshake(&self, address: &str, said: &str) -> Refusal {
         Refusal::Unreachable(format!(
-            "{address} closed the connection in the handshake ({said}); if it is a port for TLS, {}",
+            "{address} closed the connection during the handshake ({said}); if it is a TLS port, {}",
             self.perhaps_tls
         ))
     }
@@ -133,7 +133,7 @@ impl Hints {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Refused(reason) => write!(f, "the broker refused: {reason}"),
+            Self::Refused(reason) => write!(f, "the broker rejected the request: {reason}"),
             Self::Unreachable(reason) => write!(f, "the broker cannot be reached: {reason}"),
         }
     }
@@ -142,17 +142,19 @@ impl fmt::Display for Refusal {
 impl Refusal {
     /// Nobody accepts connections at this address.
     pub fn nothing_listens(address: &str) -> Self {
-        Self::Unreachable(format!("nothing listens at {address}; check host and port, and that the broker runs"))
+        Self::Unreachable(format!(
+            "nothing is listening at {address}; check the host and port, and that the broker is running"
+        ))
     }
 
     /// The broker at this address did not answer in time.
     pub fn too_slow(address: &str, limit_ms: u128) -> Self {
-        Self::Unreachable(format!("{address} did not answer within {limit_ms} ms; check host, port and firewalls"))
+        Self::Unreachable(format!("{address} did not respond within {limit_ms} ms; check the host, port and firewalls"))
     }
 
     /// The connection ended in the midst of things. `said` tells how.
     pub fn broke(doing: &str, said: &str) -> Self {
-        Self::Unreachable(format!("the connection broke while {doing}: {said}"))
+        Self::Unreachable(format!("the connection was lost while {doing}: {said}"))
     }
 
     /// The broker has raised an alarm, with this reason.
@@ -162,7 +164,7 @@ impl Refusal {
 
     /// The broker ended a consumer.
     pub fn deleted(queue: &str) -> Self {
-        Self::Unreachable(format!("the broker ended the consumption of {queue}: it was deleted"))
+        Self::Unreachable(format!("the broker cancelled the consumer because the queue {queue} was deleted"))
     }
 
     /// The text.

@@ -55,7 +55,7 @@ use reader::{Fault, Reader};
 use request::Request;
 use writer::Writer;
 
-const UNASKED: Fault = Fault("a method comes that nobody asked for");
+const UNASKED: Fault = Fault("received an unexpected method");
 
 /// The channel of all connection's methods.
 const CONNECTION: u16 = 0;
@@ -298,7 +298,7 @@ impl Session {
             return self.fail(Refusal::too_slow(&address, self.opening.connect_ms.into()));
         }
         if self.pulse.is_lost(now_ms) {
-            let reason = format!("{address} was silent for too long");
+            let reason = format!("{address} missed its heartbeats");
             return self.fail(Refusal::Unreachable(reason));
         }
         if self.ack_ms.is_some_and(|at| at <= now_ms) {
@@ -363,7 +363,7 @@ impl Session {
         let address = self.opening.address.to_string();
         match self.phase {
             Phase::Greeting { .. } => self.fail(HINTS.no_amqp(&address)),
-            _ => self.fail(Refusal::Unreachable(format!("{address} does not keep to AMQP 0-9-1: {reason}"))),
+            _ => self.fail(Refusal::Unreachable(format!("{address} violated the AMQP 0-9-1 protocol: {reason}"))),
         }
     }
 

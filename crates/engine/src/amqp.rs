@@ -127,7 +127,7 @@ impl Broker for AmqpBroker {
         Box::pin(async move {
             let shared = &self.shared;
             if shared.config.log_bytes == 0 {
-                return Err(BrokerError::Refused("this cluster keeps no log".to_owned()));
+                return Err(BrokerError::Refused("this cluster has no broker log".to_owned()));
             }
             // A reader publishes its mark first.
             if let Some(reason) = shared.publishing.blocked().await {
@@ -153,7 +153,7 @@ impl Shared {
             let open = self.in_time(&seat, async {
                 let channel = seat.channel().await?;
                 let confirms = ConfirmSelectOptions { nowait: false };
-                channel.confirm_select(confirms).await.refused(|| "asking for confirms".to_owned())?;
+                channel.confirm_select(confirms).await.refused(|| "enabling publisher confirms".to_owned())?;
                 Ok(channel)
             });
             tokio::select! {
@@ -174,7 +174,7 @@ impl Shared {
         let ms = self.config.connect_ms;
         timeout(Duration::from_millis(ms), doing).await.unwrap_or_else(|_| {
             seat.distrust();
-            let reason = format!("{} took longer than {ms} ms to answer", self.endpoint.address);
+            let reason = format!("{} took longer than {ms} ms to respond", self.endpoint.address);
             Err(BrokerError::Unreachable(reason))
         })
     }

@@ -98,7 +98,10 @@ impl Archive {
             }
             was_whole |= is_whole;
         }
-        Err(VaultError(format!("{} cannot be read: its objects are replaced faster than they arrive", self.objects)))
+        Err(VaultError(format!(
+            "{} cannot be read: its objects are being replaced faster than they can be downloaded",
+            self.objects
+        )))
     }
 
     /// Stores the parts that changed since the last successful save, or a delta with the same
@@ -230,7 +233,7 @@ impl Archive {
 
     async fn hand_in(&self, name: Name, body: Bytes, holder: &impl Holder) -> Result<(), VaultError> {
         let problem = match object::decode(body) {
-            None => "is broken, or of a later version".to_owned(),
+            None => "is corrupt, or was written by a newer version".to_owned(),
             Some(parts) => {
                 self.catalog().note_read(&parts);
                 let writers = writers_of(&parts);

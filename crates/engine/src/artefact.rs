@@ -51,7 +51,7 @@ impl Artefact {
         let text = std::fs::read_to_string(folder.join(HASH_FILE))?;
         let hash = text.trim_end();
         let is_hash = hash.len() == HASH_HEX_LEN && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let reason = || io::Error::new(io::ErrorKind::InvalidData, "it does not hold 64 hex digits");
+        let reason = || io::Error::new(io::ErrorKind::InvalidData, "the file does not contain 64 hex digits");
         is_hash.then(|| hash.to_owned()).ok_or_else(reason)
     }
 }

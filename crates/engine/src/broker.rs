@@ -143,9 +143,9 @@ pub enum BrokerError {
     #[error("the broker cannot be reached: {0}")]
     Unreachable(String),
     /// The broker refused. Attaching again would not help until its configuration is mended.
-    #[error("the broker refused: {0}")]
+    #[error("the broker rejected the request: {0}")]
     Refused(String),
     /// Another link took the inbox: two replicas have one name. The earlier one has to end.
-    #[error("another replica of the same name took the inbox")]
+    #[error("another replica with the same name took over the inbox")]
     TakenOver,
 }

@@ -150,10 +150,10 @@ fn explained(cause: &str) -> String {
         return cause.lines().next().unwrap_or_default().chars().take(300).collect();
     };
     let advice = match code {
-        "NoSuchBucket" | "ContainerNotFound" => "; make the bucket first",
+        "NoSuchBucket" | "ContainerNotFound" => "; create the bucket first",
         "AuthorizationHeaderMalformed" | "PermanentRedirect" => "; AWS_REGION must be the bucket's region",
         "AccessDenied" | "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "AuthorizationFailure" => {
-            "; check the keys, and that they may list, get, put and delete there"
+            "; check the credentials, and that they allow listing, reading, writing and deleting objects there"
         }
         _ => "",
     };
@@ -206,7 +206,7 @@ impl Objects for Bucket {
                     outcome => outcome,
                 }
             };
-            self.retry("does not delete", delete).await
+            self.retry("failed to delete an object", delete).await
         })
     }
 

@@ -120,7 +120,7 @@ impl Bus {
 
     /// Breaks the link of the replica of this name, as a network does; whether there was one.
     pub fn cut(&self, name: &str) -> bool {
-        lock(&self.state).end(name, BrokerError::Unreachable("the link was cut".to_owned()))
+        lock(&self.state).end(name, BrokerError::Unreachable("the broker connection was cut".to_owned()))
     }
 
     /// Changes what goes wrong from now on; the seed begins anew.
@@ -153,7 +153,7 @@ impl Broker for Bus {
             let read = lock(&self.state).read_log();
             match read {
                 Some(rest) => Ok(Box::new(BusLogReader { rest: rest.into() }) as Box<dyn LogReader>),
-                None => Err(BrokerError::Refused("this bus keeps no log".to_owned())),
+                None => Err(BrokerError::Refused("the in-process broker has no broker log".to_owned())),
             }
         })
     }

@@ -58,7 +58,7 @@ pub struct VaultError(pub String);
 impl VaultError {
     /// Of a file or folder that could not be taken in: what is wrong with it, and what becomes of it.
     pub fn left(what: impl std::fmt::Display) -> Self {
-        Self(format!("{what}. It stays there, and is read again at the next start"))
+        Self(format!("{what}. It was left in place and will be read again at the next start"))
     }
 }
 

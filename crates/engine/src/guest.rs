@@ -63,7 +63,7 @@ impl Guest {
             _ if self.overran => (Cause::Overran, format!("it ran for more than {} ms", self.limits.call_ms)),
             Some(bytes) => {
                 let most = self.limits.memory_rounded();
-                (Cause::OutOfMemory, format!("it asked for {bytes} bytes; {most} are the most"))
+                (Cause::OutOfMemory, format!("it requested {bytes} bytes, but the limit is {most}"))
             }
             None => (Cause::Trapped, format!("{error:#}")),
         };

@@ -30,7 +30,9 @@ pub(crate) fn add_to_linker(linker: &mut Linker<Guest>) -> Result<()> {
     random.func_wrap("get-random-u64", |mut store, ()| Ok((store.data_mut().world.random_u64(),)))?;
     random.func_wrap("get-random-bytes", |mut store, (len,): (u64,)| {
         if len > RANDOM_BYTES_MAX {
-            return Err(wasmtime::Error::msg(format!("{len} random bytes asked for; {RANDOM_BYTES_MAX} are the most")));
+            return Err(wasmtime::Error::msg(format!(
+                "requested {len} random bytes, but the limit is {RANDOM_BYTES_MAX}"
+            )));
         }
         let world = &mut store.data_mut().world;
         let mut bytes = Vec::with_capacity(len as usize);

@@ -172,7 +172,9 @@ impl Instance {
     /// `moving.unpack`: goes on as a replica that was packed, in place of [`Self::start`]. Refused are pieces of another component.
     pub fn unpack(&mut self, config: &Config, pieces: &[Vec<u8>]) -> Result<Effects, CallError> {
         let Some(unpack) = self.function_of_moving("unpack") else {
-            return Err(CallError::Refused("this component cannot go on as another".to_owned()));
+            return Err(CallError::Refused(
+                "this component cannot resume from the state of another instance".to_owned(),
+            ));
         };
         self.call(|store, _| {
             let unpack = unpack.typed::<(&Config, &[Vec<u8>]), (Result<Effects, String>,)>(&*store)?;
@@ -279,7 +281,9 @@ impl Instance {
 
     /// `calls.settle`.
     pub fn settle_call(&mut self, id: u64, outcome: Result<CallReply, String>) -> Result<Effects, Lost> {
-        let settle = self.function_of_calls("settle").ok_or_else(|| unfit("it settles no calls".to_owned()))?;
+        let settle = self
+            .function_of_calls("settle")
+            .ok_or_else(|| unfit("this component does not support outbound calls".to_owned()))?;
         self.call(|store, _| Ok(settle.typed::<_, (Effects,)>(&*store)?.call(store, (id, outcome))?.0))
     }
 
@@ -290,7 +294,9 @@ impl Instance {
     /// `access.set-keys`. An instance that does not take them must not be used.
     pub(crate) fn set_keys(&mut self, keys: &Keys) -> Result<(), Lost> {
         let (Some(set), Some(check)) = (self.function_of_access("set-keys"), self.function_of_access("check")) else {
-            return Err(unfit("this component takes no keys: use a later one".to_owned()));
+            return Err(unfit(
+                "this component does not support token keys or cluster keys: use a newer one".to_owned(),
+            ));
         };
         let [token_keys, cluster_keys] =
             [&keys.token_keys, &keys.cluster_keys].map(|it| it.as_ref().map(Secret::expose));
@@ -313,7 +319,7 @@ impl Instance {
 
     /// `access.check`.
     pub(crate) fn check(&mut self, request: &Request) -> Result<Result<Pass, Response>, Lost> {
-        let check = self.check.ok_or_else(|| unfit("it has no keys".to_owned()))?;
+        let check = self.check.ok_or_else(|| unfit("no token keys are set".to_owned()))?;
         // SAFETY: `set_keys` has checked this signature.
         let check = unsafe { TypedFunc::<(&Request,), Checked>::new_unchecked(check) };
         Ok(self.call(|store, _| check.call(store, (request,)))?.0)
@@ -372,7 +378,7 @@ impl Instance {
     /// that is earlier than overlays.
     pub fn set_neighbours(&mut self, neighbours: &[String], interval_ms: u32) -> Result<Effects, CallError> {
         let Some(overlay) = self.overlay() else {
-            let reason = "this component is earlier than overlays: it has no neighbours; use a later one";
+            let reason = "this component does not support overlay neighbours: use a newer one";
             return Err(CallError::Refused(reason.to_owned()));
         };
         self.call(|store, _| {

@@ -28,8 +28,8 @@ impl fmt::Display for Lost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cause = match self.cause {
             Cause::Trapped => "the replica trapped",
-            Cause::Overran => "the replica did not return in time and was stopped",
-            Cause::OutOfMemory => "the replica needed more memory than it may have",
+            Cause::Overran => "the replica exceeded its time limit and was stopped",
+            Cause::OutOfMemory => "the replica exceeded its memory limit",
             Cause::NotStarted => "the replica cannot run",
         };
         write!(f, "{cause}: {}", self.detail)

@@ -25,10 +25,10 @@ use crate::world::World;
 pub enum InvokeError {
     /// The replica ended before it took the request, or is frozen and not to be woken by it, or its awake period ended while the
     /// request waited for a lease: nothing was applied.
-    #[error("the replica ended, or was frozen, before it took the request")]
+    #[error("the replica stopped or was frozen before it accepted the request")]
     NotTaken,
     /// The replica ended after it took the request: a write may or may not have been applied.
-    #[error("the replica ended while it answered: a write may or may not have been applied")]
+    #[error("the replica stopped while handling the request: a write may or may not have been applied")]
     InDoubt,
 }
 
@@ -90,7 +90,7 @@ impl Replica {
         mut options: ReplicaOptions,
     ) -> Result<Self, StartError> {
         if options.confirm == Confirm::Stored && !options.stores() {
-            return Err(StartError::Config("writes are to be confirmed when stored, and there is no store".to_owned()));
+            return Err(StartError::Config("`confirm` is `stored`, but no checkpoint store is configured".to_owned()));
         }
         options.config.component_hash = runtime.component_hash().to_owned();
         let stays = !matches!(options.lease, Lease::Granted { .. });

@@ -38,8 +38,8 @@ pub enum Ended {
 impl fmt::Display for Ended {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Killed => write!(f, "it was killed"),
-            Self::Left => write!(f, "it has left"),
+            Self::Killed => write!(f, "the replica was killed"),
+            Self::Left => write!(f, "the replica left the cluster"),
             Self::Lost(lost) => write!(f, "{lost}"),
             Self::Refused(error) => write!(f, "{error}"),
         }

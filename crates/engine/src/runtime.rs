@@ -96,8 +96,8 @@ impl Runtime {
         // SAFETY: the caller vouches for the file.
         let compiled = unsafe { Component::deserialize_file(&engine, folder.join(CODE_FILE)) }.map_err(|error| {
             let reason = format!(
-                "it is broken, or was made by another version, for another processor or with limits that lay memories \
-                 out otherwise than those asked for ({}): make it anew: {error:#}",
+                "the file is corrupt, or was compiled by another version, for another CPU, or for a memory layout \
+                 other than the requested one ({}); precompile it again: {error:#}",
                 limits.layout()
             );
             refuse(CODE_FILE, reason)

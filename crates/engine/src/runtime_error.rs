@@ -7,10 +7,10 @@ pub enum RuntimeError {
     #[error("{0}")]
     Limits(&'static str),
     /// The machine cannot give what the limits ask for, or has no such processor.
-    #[error("no engine with these limits on this machine: {0}")]
+    #[error("cannot create a WebAssembly engine with these limits on this machine: {0}")]
     Engine(String),
     /// These bytes are no component that can be compiled.
-    #[error("not a component that compiles: {0}")]
+    #[error("cannot compile the WebAssembly component: {0}")]
     Compile(String),
     /// It is a component, but not one of the world `dayfly:replica/replica`, or it imports more than clock and
     /// randomness.

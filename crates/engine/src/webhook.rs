@@ -26,9 +26,9 @@ fn post(call: &Call) -> Result<CallReply, String> {
     // Path, query and headers may be secret.
     let host = uri.host().unwrap_or_default();
     match &outcome {
-        Ok(reply) if reply.status < 400 => tracing::debug!(host, status = reply.status, "call of a trigger"),
-        Ok(reply) => tracing::info!(host, status = reply.status, "call of a trigger"),
-        Err(reason) => tracing::info!(host, "call of a trigger: {reason}"),
+        Ok(reply) if reply.status < 400 => tracing::debug!(host, status = reply.status, "trigger call"),
+        Ok(reply) => tracing::info!(host, status = reply.status, "trigger call"),
+        Err(reason) => tracing::info!(host, "trigger call failed: {reason}"),
     }
     outcome
 }
@@ -43,10 +43,10 @@ fn send(call: &Call, uri: &Uri) -> Result<CallReply, String> {
     }
     let request = request.body(&call.body[..]).map_err(|_| MALFORMED)?;
     let response = agent(uri).run(request).map_err(|error| match error {
-        ureq::Error::Timeout(_) => format!("no answer within {} s", CALL_MAX.as_secs()),
+        ureq::Error::Timeout(_) => format!("no response within {} s", CALL_MAX.as_secs()),
         // Their texts may quote the URL.
         ureq::Error::BadUri(_) | ureq::Error::Http(_) => MALFORMED.to_owned(),
-        error => format!("no answer: {error}"),
+        error => format!("no response: {error}"),
     })?;
     let location = response.headers().get("location").and_then(|location| location.to_str().ok());
     Ok(CallReply { status: response.status().as_u16(), location: location.map(str::to_owned) })

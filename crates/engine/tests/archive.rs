@@ -340,7 +340,7 @@ async fn what_cannot_be_read_stays_and_does_not_pass_for_an_empty_database() {
     let (key, sound) = store.state().content.pop_first().expect("it is stored");
     let others = Content::from([(key.clone(), sound.slice(..sound.len() - 1)), ("notes".to_owned(), sound.clone())]);
     let ended = start(&Store::of(others.clone())).await.ended().await.to_string();
-    assert!(ended.contains(&format!("{key} is broken")), "{ended}");
+    assert!(ended.contains(&format!("{key} is corrupt")), "{ended}");
 
     assert_eq!(overwrite(&start(&store).await).await, 200);
     store.state().content.extend(others);

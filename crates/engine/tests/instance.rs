@@ -41,7 +41,10 @@ fn a_component_without_overlays_refuses_neighbours_and_goes_on() {
     let mut instance = hostile();
     let neighbours = ["b".to_owned()];
     let refused = instance.set_neighbours(&neighbours, 1_000).expect_err("it has no such function");
-    assert!(matches!(&refused, CallError::Refused(reason) if reason.contains("earlier than overlays")), "{refused}");
+    assert!(
+        matches!(&refused, CallError::Refused(reason) if reason.contains("does not support overlay neighbours")),
+        "{refused}"
+    );
     assert_eq!(instance.elements(b"frame"), Ok(None));
     assert!(instance.receive(&[b"frame"]).is_ok());
 }
@@ -197,7 +200,7 @@ fn an_artefact_runs_as_its_component_does_and_only_where_memories_lie_alike() {
     // SAFETY: as above.
     let refused = unsafe { Runtime::map(&folder, other) }.expect_err("another layout");
     let RuntimeError::Artefact(reason) = refused else { panic!("{refused}") };
-    assert!(reason.contains("slots of 16777216 bytes") && reason.contains("make it anew"), "{reason}");
+    assert!(reason.contains("slots of 16777216 bytes") && reason.contains("precompile it again"), "{reason}");
     make(other).expect("it is written");
     // SAFETY: it was made by `precompile` a line above.
     let runtime = unsafe { Runtime::map(&folder, other) }.expect("it loads");
@@ -241,7 +244,7 @@ fn a_folder_without_an_artefact_is_refused_by_what_is_missing() {
     fs::write(folder.join("replica.sha256"), "0".repeat(64)).expect("it is written");
     assert!(refusal().contains("replica.cwasm"), "{}", refusal());
     fs::write(folder.join("replica.cwasm"), [0; 100]).expect("it is written");
-    assert!(refusal().contains("make it anew"), "{}", refusal());
+    assert!(refusal().contains("precompile it again"), "{}", refusal());
 }
 
 #[test]

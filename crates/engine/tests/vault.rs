@@ -53,7 +53,7 @@ async fn parts_come_back_and_replace_those_of_their_keys() {
     vault.store(vec![part("a-1", b"old"), part("b", b"")]).await.expect("it stores");
     vault.store(vec![part("a-1", b"new"), part("c", &[0; 100_000])]).await.expect("it stores");
     let refused = vault.store(vec![part("../a", b"")]).await.expect_err("no key");
-    assert!(refused.to_string().contains("no key"), "{refused}");
+    assert!(refused.to_string().contains("not a valid key"), "{refused}");
     drop(vault);
     let loaded = DirectoryVault::open(&folder).expect("it opens again").load().await.expect("it loads");
     assert_eq!(loaded.parts, [part("a-1", b"new"), part("b", b""), part("c", &[0; 100_000])]);

@@ -47,7 +47,7 @@ impl LocalPlatform {
                 // It ended in between; another one can have the request.
                 (Err(InvokeError::NotTaken), None) if Instant::now() < deadline => {}
                 (Err(InvokeError::NotTaken), None) => {
-                    return Err(Refusal::NoReplica("replicas ended before they took the request".to_owned()));
+                    return Err(Refusal::NoReplica("the replicas stopped before accepting the request".to_owned()));
                 }
                 (Err(InvokeError::InDoubt), _) => return Err(Refusal::InDoubt),
             }
@@ -57,7 +57,7 @@ impl LocalPlatform {
     /// Has the replica of this name, or any, answer a read whenever the answer changes. That takes a turn only to begin with.
     pub async fn watch(self: &Arc<Self>, name: Option<&str>, request: Request) -> Result<Watched, Refusal> {
         let turn = self.turn(name, Instant::now() + QUEUE_WAIT).await?;
-        let ended = |_| Refusal::NoReplica("the replica ended before it took the request".to_owned());
+        let ended = |_| Refusal::NoReplica("the replica stopped before accepting the request".to_owned());
         turn.replica.watch_read(request).await.map_err(ended)
     }
 
@@ -65,7 +65,7 @@ impl LocalPlatform {
         let mut place = self.queue_up(name)?;
         self.dispatch();
         if name.is_none() && self.lock().is_too_long_for(place.number, &self.settings) {
-            return Err(Refusal::NoReplica("all replicas are busy, and as many requests wait as may".to_owned()));
+            return Err(Refusal::NoReplica("all replicas are busy and the request backlog is full".to_owned()));
         }
         // Loading what is stored may take long, so whoever asks meanwhile is told soon.
         let until = self.founding_since().map_or(deadline, |since| deadline.min(since + FOUNDING_QUIET));
@@ -215,11 +215,11 @@ impl State {
 }
 
 pub fn gone(name: &str) -> Refusal {
-    Refusal::NoReplica(format!("no replica named {name} lives here"))
+    Refusal::NoReplica(format!("there is no replica named {name} in this process"))
 }
 
 pub fn ending() -> Refusal {
-    Refusal::NoReplica("the cluster is ending".to_owned())
+    Refusal::NoReplica("the cluster is shutting down".to_owned())
 }
 
 #[cfg(test)]

@@ -72,9 +72,9 @@ impl LocalPlatform {
         let sending =
             if unsent > 0 { format!("; {} not sent yet", counted(unsent as u64, "write")) } else { String::new() };
         let replicas = counted(living.len() as u64, "replica");
-        let storing = if self.settings.stores() { "to store what they hold and " } else { "" };
-        let doing = format!("{storing}to send what they have written");
-        (!living.is_empty()).then(|| format!("it waits for {replicas} {doing}{sending}"))
+        let storing = if self.settings.stores() { "to save state and " } else { "" };
+        let doing = format!("{storing}to send pending writes");
+        (!living.is_empty()).then(|| format!("waiting for {replicas} {doing}{sending}"))
     }
 
     /// What is lost if the process ends now; none: nothing that is known.
@@ -89,8 +89,10 @@ impl LocalPlatform {
         }
         let mut given_up = Vec::new();
         if unstored > 0 {
-            given_up
-                .push(format!("not stored: what came to {} since the last time", counted(unstored as u64, "replica")));
+            given_up.push(format!(
+                "not saved: changes on {} since the last checkpoint",
+                counted(unstored as u64, "replica")
+            ));
         }
         if unsent > 0 {
             given_up.push(format!("not sent: {}", counted(unsent, "write")));
@@ -152,11 +154,11 @@ async fn farewell(replica: Replica) -> Option<String> {
         _ if !has_left => match replica.ended().await {
             // The platform's doing, just before.
             Ended::Killed => None,
-            ended => Some(format!("{name} did not end well: {ended}")),
+            ended => Some(format!("{name} did not shut down cleanly: {ended}")),
         },
-        Some(Err(reason)) => Some(format!("{name} could not store all that it holds: {}", reason.0)),
+        Some(Err(reason)) => Some(format!("{name} could not save its state: {}", reason.0)),
         Some(Ok(())) | None if report.unsent_writes > 0 && !report.stored_whole => {
-            Some(format!("the broker did not take {} of {name}", counted(report.unsent_writes as u64, "write")))
+            Some(format!("the broker did not accept {} from {name}", counted(report.unsent_writes as u64, "write")))
         }
         Some(Ok(())) | None => None,
     }

@@ -44,8 +44,8 @@ impl Estate {
         if DirectoryVault::has_parts(&root) && replicas_in(&root).is_ok_and(|folders| folders.is_empty()) {
             let root = root.display();
             let text = format!(
-                "{root} is the folder of one replica, as `dayfly node` has it, and `dayfly up` has one for each: move it into \
-                 another folder, and name that"
+                "{root} is the data directory of a single replica, as used by `dayfly node`, but `dayfly up` expects \
+                 one subdirectory per replica: move it into a parent directory and pass that instead"
             );
             return Err(VaultError(text));
         }
@@ -79,10 +79,14 @@ impl Estate {
             Err(error) => folders.unread.push(VaultError::left(error.0)),
         }
         for vault in &folders.staying {
-            info!(replica = name, "reads {} too, which is a copy, and leaves it there", vault.path().display());
+            info!(
+                replica = name,
+                "also loading {}, which is a copied data directory and will be left in place",
+                vault.path().display()
+            );
         }
         if !folders.left.is_empty() {
-            info!(replica = name, "takes over the stored state that {} replicas left", folders.left.len());
+            info!(replica = name, "adopting the stored state of {} stopped replicas", folders.left.len());
         }
         // If there is no room for it now, there may be when something is to be stored.
         folders.own = self.own(name).ok();
@@ -189,7 +193,7 @@ impl Heir {
             let _taking = locked(&estate.taking);
             estate.own(&name)
         });
-        let own = made.await.map_err(|_| VaultError("the process is ending".to_owned()))??;
+        let own = made.await.map_err(|_| VaultError("the process is shutting down".to_owned()))??;
         locked(&self.folders).own = Some(own.clone());
         Ok(own)
     }
@@ -222,7 +226,7 @@ impl Vault for Heir {
             // inherited.
             let left = locked(&self.folders).left.clone();
             for error in own.store_all(parts, left).await? {
-                warn!("{} (what is in it is held elsewhere now)", error.0);
+                warn!("{} (its contents are now saved elsewhere)", error.0);
             }
             let staying = {
                 let mut folders = locked(&self.folders);
@@ -363,7 +367,7 @@ mod tests {
         Estate::open(&*folder).expect("its parent has a folder for each");
         fs::write(folder.join("lock"), "my own text").expect("it can be written");
         let error = Estate::open(&*folder).expect_err("the file is not ours").to_string();
-        assert!(error.contains("is no lock of Dayfly's"), "{error}");
+        assert!(error.contains("is not a Dayfly lock file"), "{error}");
     }
 
     #[test]

@@ -92,8 +92,8 @@ impl LocalPlatform {
     /// Explains what the first replica is waiting for.
     pub fn founding_reason(&self) -> &'static str {
         match self.settings.stores() {
-            true => "what is stored is still being loaded",
-            false => "the first replica is still being started",
+            true => "the stored state is still being loaded",
+            false => "the first replica is still starting",
         }
     }
 

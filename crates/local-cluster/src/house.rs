@@ -38,14 +38,14 @@ impl House for Platforms {
         let (code, message) = if self.0.founding_since().is_some() {
             ("loading", self.0.founding_reason().to_owned())
         } else if reports.is_empty() {
-            ("no_replica", "no replica lives here".to_owned())
+            ("no_replica", "no replica is running in this process".to_owned())
         } else if !reports.iter().any(|report| report.connected) {
             let reason = reports.iter().map(life::reason).find(|reason| !reason.is_empty()).unwrap_or_default();
-            ("not_connected", format!("no replica has a link to the broker{reason}"))
+            ("not_connected", format!("no replica is connected to the broker{reason}"))
         } else if let Some(blocked) = life::blocked(&reports) {
             return blocked;
         } else if !reports.iter().any(|report| report.connected && report.complete) {
-            ("not_complete", "all replicas that are awake are still being filled".to_owned())
+            ("not_complete", "all awake replicas are still bootstrapping".to_owned())
         } else {
             return life::unstored(&reports).unwrap_or(Readiness::Ready);
         };
@@ -76,7 +76,7 @@ impl House for Platforms {
 
 fn write_census(page: &mut Exposition, platform: &LocalPlatform) {
     let census = platform.census();
-    page.family("dayfly_members", Type::Gauge, "Replicas of this process, by their state.");
+    page.family("dayfly_members", Type::Gauge, "Replicas in this process, by state.");
     for (state, number) in [("awake", census.awake as u64), ("dormant", census.dormant as u64), ("gone", census.gone())]
     {
         page.sample("dayfly_members", &[("state", state)], number as f64);
@@ -84,10 +84,10 @@ fn write_census(page: &mut Exposition, platform: &LocalPlatform) {
     let counters = [
         ("dayfly_started_total", "Replicas that were started.", census.started),
         ("dayfly_killed_total", "Replicas that were killed at random.", census.killed),
-        ("dayfly_reclaimed_total", "Replicas that were reclaimed for being idle.", census.reclaimed),
-        ("dayfly_lost_total", "Replicas that were lost by a fault of their own.", census.lost),
-        ("dayfly_complete_losses_total", "How often the last complete replica ended.", census.complete_losses),
-        ("dayfly_extinctions_total", "How often no replica was left.", census.extinctions),
+        ("dayfly_reclaimed_total", "Replicas that were reclaimed after being idle.", census.reclaimed),
+        ("dayfly_lost_total", "Replicas that stopped because of an error.", census.lost),
+        ("dayfly_complete_losses_total", "Times that the last complete replica stopped.", census.complete_losses),
+        ("dayfly_extinctions_total", "Times that no replica was left.", census.extinctions),
         ("dayfly_operations_total", "Operations that succeeded.", platform.traffic.operations()),
     ];
     for (name, help, number) in counters {

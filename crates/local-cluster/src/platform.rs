@@ -184,7 +184,7 @@ impl LocalPlatform {
             (None, Ended::Left) => {}
             (None, Ended::Killed | Ended::Lost(_) | Ended::Refused(_)) => {
                 counted.lost += 1;
-                error!(replica = name, "lost: {ended}");
+                error!(replica = name, "replica lost: {ended}");
             }
         }
         // By their own reports, as when this one was let die: those noted here may lag.
@@ -198,8 +198,8 @@ impl LocalPlatform {
         if was_last {
             warn!(
                 replica = name,
-                "the last complete replica is gone: what the other {left} have not been handed is lost, unless it is \
-                 stored or logged"
+                "the last complete replica is gone: data that the remaining {left} had not received is lost, unless \
+                 it is in a checkpoint or the broker log"
             );
         }
         self.changed.notify_one();

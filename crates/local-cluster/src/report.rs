@@ -69,9 +69,9 @@ impl Line {
         let Census { awake, dormant, started, killed, reclaimed, lost, complete, complete_losses, extinctions } =
             self.census;
         let roots = match self.roots.agree() {
-            None => "no root".to_owned(),
-            Some(true) => "roots agree".to_owned(),
-            Some(false) => format!("{} roots", self.roots.different),
+            None => "no digest".to_owned(),
+            Some(true) => "digests agree".to_owned(),
+            Some(false) => format!("{} digests", self.roots.different),
         };
         let mut text = format!(
             "{:>5}s  {awake} awake, {dormant} dormant, {} gone \
@@ -84,16 +84,16 @@ impl Line {
             grouped(self.roots.entries),
         );
         if self.roots.incomplete > 0 {
-            text += &format!(", {} being filled", self.roots.incomplete);
+            text += &format!(", {} bootstrapping", self.roots.incomplete);
         }
         if lost > 0 {
             text += &format!(", {lost} LOST");
         }
         if complete_losses > 0 {
-            let left = if complete == 0 { "none is now" } else { "since then others are" };
+            let left = if complete == 0 { "still none" } else { "there is one again now" };
             text += &format!(
-                ", {complete_losses} times NO COMPLETE replica was left ({left}): what the others had not been handed \
-                 is lost, unless it was stored or logged"
+                ", {complete_losses} times NO COMPLETE replica was left ({left}): data that the others had not \
+                 received is lost, unless it is in a checkpoint or the broker log"
             );
         }
         if extinctions > 0 {
@@ -174,10 +174,14 @@ mod tests {
     #[test]
     fn a_line_tells_whether_all_roots_agree() {
         let same = line(&[status("x", true), status("x", true)]);
-        assert!(same.to_text().ends_with("1,234,567 operations (999/s)  3 entries, roots agree"), "{}", same.to_text());
+        assert!(
+            same.to_text().ends_with("1,234,567 operations (999/s)  3 entries, digests agree"),
+            "{}",
+            same.to_text()
+        );
         assert_eq!(same.to_json()["roots_agree"], true);
         let differ = line(&[status("x", true), status("y", false)]);
-        assert!(differ.to_text().ends_with("3 entries, 2 roots, 1 being filled"), "{}", differ.to_text());
+        assert!(differ.to_text().ends_with("3 entries, 2 digests, 1 bootstrapping"), "{}", differ.to_text());
         assert_eq!(differ.to_json()["roots_agree"], false);
         assert_eq!(line(&[]).to_json()["roots_agree"], serde_json::Value::Null);
     }
@@ -187,9 +191,9 @@ mod tests {
         let mut line = line(&[status("x", false)]);
         assert!(!line.to_text().contains("COMPLETE"), "{}", line.to_text());
         line.census.complete_losses = 1;
-        assert!(line.to_text().contains("1 times NO COMPLETE replica was left (none is now)"), "{}", line.to_text());
+        assert!(line.to_text().contains("1 times NO COMPLETE replica was left (still none)"), "{}", line.to_text());
         line.census.complete = 2;
-        assert!(line.to_text().contains("(since then others are)"), "{}", line.to_text());
+        assert!(line.to_text().contains("(there is one again now)"), "{}", line.to_text());
         assert_eq!(
             (line.to_json()["complete"].as_u64(), line.to_json()["complete_losses"].as_u64()),
             (Some(2), Some(1))

@@ -49,7 +49,7 @@ impl LocalPlatform {
         };
         let replica = hold.replica.clone();
         if !stands && !replica.wake(system_now_ms() + period.as_millis() as u64).await {
-            return Err(Refusal::NoReplica("the replica ended before it was awake".to_owned()));
+            return Err(Refusal::NoReplica("the replica stopped before it woke up".to_owned()));
         }
         hold.is_awake = true;
         Ok(Woken { replica, started, stands })
@@ -91,7 +91,9 @@ impl LocalPlatform {
                 match state.slots.values_mut().filter(living).min_by_key(rank) {
                     Some(slot) if slot.kept_until.is_none_or(|until| until <= now) || !has_room => slot,
                     Some(_) | None if has_room => return Ok(None),
-                    Some(_) | None => return Err(Refusal::NoReplica("there is no room for a replica".to_owned())),
+                    Some(_) | None => {
+                        return Err(Refusal::NoReplica("the maximum number of replicas has been reached".to_owned()));
+                    }
                 }
             }
         };

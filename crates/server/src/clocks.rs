@@ -34,10 +34,10 @@ fn note(told: &mut BTreeSet<String>, off: impl Iterator<Item = ClockOff>) -> Vec
     let begun = off.iter().filter(|(name, _)| !told.contains(*name)).map(|(name, ahead_ms)| {
         let by = ahead_ms.unsigned_abs() as f64 / 1_000.0;
         let side = if *ahead_ms > 0 { "ahead of" } else { "behind" };
-        format!("the clock of {name} is {by:.1} s {side} that of this machine")
+        format!("the clock of {name} is {by:.1} s {side} this machine's clock")
     });
     let over = told.iter().filter(|name| !off.contains_key(*name));
-    let over = over.map(|name| format!("the clock of {name} is not off any more, or {name} is gone"));
+    let over = over.map(|name| format!("the clock of {name} is back in sync, or {name} is gone"));
     let changes = begun.chain(over).collect();
     *told = off.into_keys().collect();
     changes
@@ -53,11 +53,11 @@ mod tests {
         let mut note = |off: &[(&str, i64)]| {
             note(&mut told, off.iter().map(|&(name, ahead_ms)| ClockOff { name: name.into(), ahead_ms }))
         };
-        let late = "the clock of a is 10.1 s behind that of this machine";
+        let late = "the clock of a is 10.1 s behind this machine's clock";
         // Two replicas of this process may have seen the same one.
         assert_eq!(note(&[("a", -10_100), ("a", -10_100)]), [late]);
-        assert_eq!(note(&[("a", -9_000), ("b", 3_000)]), ["the clock of b is 3.0 s ahead of that of this machine"]);
-        assert_eq!(note(&[("b", 3_000)]), ["the clock of a is not off any more, or a is gone"]);
+        assert_eq!(note(&[("a", -9_000), ("b", 3_000)]), ["the clock of b is 3.0 s ahead of this machine's clock"]);
+        assert_eq!(note(&[("b", 3_000)]), ["the clock of a is back in sync, or a is gone"]);
         assert_eq!(note(&[("a", -10_100), ("b", 3_000)]), [late]);
     }
 }

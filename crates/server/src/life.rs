@@ -53,7 +53,7 @@ pub fn unstored(reports: &[Report]) -> Option<Readiness> {
     let reason = outcomes.next()?.as_ref().err()?;
     // Where one stores, there is what all have.
     let code = outcomes.all(Result::is_err).then_some("not_stored")?;
-    Some(Readiness::NotReady { code, message: format!("what is written cannot be stored: {}", reason.0) })
+    Some(Readiness::NotReady { code, message: format!("writes cannot be saved: {}", reason.0) })
 }
 
 /// The same, if the broker takes no messages from any of them that has a link to it.
@@ -61,7 +61,7 @@ pub fn blocked(reports: &[Report]) -> Option<Readiness> {
     let mut linked = reports.iter().filter(|report| report.connected);
     let reason = linked.next()?.blocked.as_ref()?;
     let code = linked.all(|report| report.blocked.is_some()).then_some("blocked")?;
-    Some(Readiness::NotReady { code, message: format!("the broker takes no messages: {reason}") })
+    Some(Readiness::NotReady { code, message: format!("the broker is not accepting messages: {reason}") })
 }
 
 /// Why there is no link, as the end of a sentence.
@@ -100,7 +100,7 @@ fn tell(replica: &str, last: &Report, now: &Report) {
         // Whoever had it leave says so.
         Phase::Ended(Ended::Left) => return,
         Phase::Ended(ended) => {
-            info!(replica, "ended: {ended}");
+            info!(replica, "stopped: {ended}");
             return;
         }
         Phase::Awake { .. } if !is_awake(last) && now.wakes <= 1 => info!(replica, "started"),
@@ -109,31 +109,33 @@ fn tell(replica: &str, last: &Report, now: &Report) {
     if now.freeze_gaps > last.freeze_gaps {
         // The longest is this one, if it became longer.
         if now.freeze_gap_ms_max > last.freeze_gap_ms_max {
-            info!(replica, "stood still for {:.1} s", now.freeze_gap_ms_max as f64 / 1_000.0);
+            info!(replica, "the process was paused for {:.1} s", now.freeze_gap_ms_max as f64 / 1_000.0);
         } else {
-            info!(replica, "stood still for a while");
+            info!(replica, "the process was paused");
         }
     }
     if let Some(bytes) = now.log_cut_at.filter(|_| now.log_cut_at != last.log_cut_at) {
         warn!(
             replica,
-            "the broker has cut the log to {} KiB, less than it is to hold, so part of the database may be lost: a policy on all its queues \
-             (max-length-bytes, max-age) holds for the log too",
+            "the broker truncated the broker log to {} KiB, below its configured size, so part of the database may \
+             be lost: a policy that matches all queues (max-length-bytes, max-age) also applies to the log",
             bytes >> 10
         );
     }
     // A frozen replica has no link and serves nobody, which is no news.
     if is_awake(now) {
         if last.connected && !now.connected {
-            warn!(replica, "no link to the broker; reconnecting{}", reason(now));
+            warn!(replica, "lost the connection to the broker; reconnecting{}", reason(now));
         } else if !last.connected && now.connected && is_awake(last) {
             info!(replica, "reconnected");
         } else if !now.connected && now.unlinked.is_some() && now.unlinked != last.unlinked {
-            warn!(replica, "still no link to the broker{}", reason(now));
+            warn!(replica, "still not connected to the broker{}", reason(now));
         }
         match (&last.blocked, &now.blocked) {
-            (None, Some(reason)) => warn!(replica, "the broker takes no messages, so no write is confirmed: {reason}"),
-            (Some(_), None) if now.connected => info!(replica, "the broker takes messages again"),
+            (None, Some(reason)) => {
+                warn!(replica, "the broker is not accepting messages, so writes cannot be confirmed: {reason}")
+            }
+            (Some(_), None) if now.connected => info!(replica, "the broker is accepting messages again"),
             _ => {}
         }
         if now.complete && !last.complete && now.wakes <= 1 {
@@ -151,15 +153,15 @@ fn tell_stored(replica: &str, last: &Report, now: &Report) {
             warn!(replica, "{error}");
         }
         if unread.len() > UNREAD_TOLD {
-            warn!(replica, "stored state: so it is with {} more files", unread.len() - UNREAD_TOLD);
+            warn!(replica, "stored state: {} more files could not be loaded", unread.len() - UNREAD_TOLD);
         }
     }
     let attempted = now.stored.as_ref().filter(|_| now.stored != last.stored);
     match attempted.filter(|outcome| storing.note(replica, outcome)) {
         Some(Err(VaultError(reason))) => {
-            error!(replica, "state cannot be stored, and is in memory alone until it can: {reason}");
+            error!(replica, "state cannot be saved, and is only in memory until a save succeeds: {reason}");
         }
-        Some(Ok(())) => warn!(replica, "state is stored again"),
+        Some(Ok(())) => warn!(replica, "state is being saved again"),
         None => {}
     }
     if !is_awake(now) {

@@ -45,13 +45,16 @@ pub enum Refusal {
 impl Refusal {
     fn parts(&self) -> (StatusCode, &'static str, String) {
         match self {
-            Self::NoReplica(reason) => {
-                (StatusCode::SERVICE_UNAVAILABLE, "no_replica", format!("{reason}; nothing was applied: send it again"))
-            }
+            Self::NoReplica(reason) => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "no_replica",
+                format!("{reason}; nothing was applied: retry the request"),
+            ),
             Self::TooManyWait => (
                 StatusCode::SERVICE_UNAVAILABLE,
                 "too_many_waits",
-                "as many clients wait for changes as may (--watches): ask without waiting, or elsewhere".to_owned(),
+                "too many clients are waiting for changes (--watches): read without waiting, or use another server"
+                    .to_owned(),
             ),
             Self::BuffersFull => (
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -62,45 +65,58 @@ impl Refusal {
             Self::InDoubt => (
                 StatusCode::SERVICE_UNAVAILABLE,
                 "no_replica",
-                "the replica ended while it answered: a write may or may not have been applied".to_owned(),
+                "the replica stopped while handling the request: a write may or may not have been applied".to_owned(),
             ),
             Self::BodyTooLarge => (
                 StatusCode::PAYLOAD_TOO_LARGE,
                 "body_too_large",
-                format!("a body holds at most {} bytes: send less at once", super::body::BODY_BYTES_MAX),
+                format!(
+                    "the request body exceeds the limit of {} bytes: send less data per request",
+                    super::body::BODY_BYTES_MAX
+                ),
             ),
             Self::BodyTooSlow => (
                 StatusCode::REQUEST_TIMEOUT,
                 "bad_request",
-                "the body did not come in time; nothing was applied".to_owned(),
+                "timed out reading the request body; nothing was applied".to_owned(),
             ),
-            Self::BodyBroken => {
-                (StatusCode::BAD_REQUEST, "bad_request", "the body broke off; nothing was applied".to_owned())
-            }
+            Self::BodyBroken => (
+                StatusCode::BAD_REQUEST,
+                "bad_request",
+                "the request body was truncated; nothing was applied".to_owned(),
+            ),
             Self::NoSuchPath => (
                 StatusCode::NOT_FOUND,
                 "no_such_path",
-                "the paths are /, /v1/…, /replicas/NAME/v1/…, /healthz, /readyz and /metrics".to_owned(),
+                "no such path; the available paths are /, /v1/…, /replicas/NAME/v1/…, /healthz, /readyz and /metrics"
+                    .to_owned(),
             ),
-            Self::OnlyGet => (StatusCode::METHOD_NOT_ALLOWED, "bad_method", "this path is only read".to_owned()),
-            Self::OnlyPost => (StatusCode::METHOD_NOT_ALLOWED, "bad_method", "a replica is woken by POST".to_owned()),
+            Self::OnlyGet => {
+                (StatusCode::METHOD_NOT_ALLOWED, "bad_method", "this path only accepts GET and HEAD".to_owned())
+            }
+            Self::OnlyPost => (StatusCode::METHOD_NOT_ALLOWED, "bad_method", "use POST to wake a replica".to_owned()),
             Self::ForeignOrigin(origin) => (
                 StatusCode::FORBIDDEN,
                 "foreign_origin",
-                format!("pages of {origin} may not ask here; --allow-origin (DAYFLY_ALLOW_ORIGIN) permits it"),
+                format!(
+                    "requests from the origin {origin} are not allowed; allow it with --allow-origin \
+                     (DAYFLY_ALLOW_ORIGIN)"
+                ),
             ),
             Self::ForeignHost(host) => (
                 StatusCode::FORBIDDEN,
                 "foreign_host",
                 format!(
-                    "only this machine is answered here, and it is not known as {host}; --allow-host (DAYFLY_ALLOW_HOST) \
-                     permits that name"
+                    "the Host header {host} is not a known name of this machine; allow it with --allow-host \
+                     (DAYFLY_ALLOW_HOST)"
                 ),
             ),
             Self::BadWake => (
                 StatusCode::BAD_REQUEST,
                 "bad_request",
-                "a wake is {\"seconds\":30}, with a number from 1 to 840; nobody was woken".to_owned(),
+                "a wake request needs a body such as {\"seconds\":30}, with a number from 1 to 840; no replica was \
+                 woken"
+                    .to_owned(),
             ),
             Self::NotReady { code, message } => (StatusCode::SERVICE_UNAVAILABLE, code, message.clone()),
         }

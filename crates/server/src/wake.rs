@@ -45,7 +45,7 @@ pub async fn answer(woken: Woken, period: Duration) -> Result<Response<Body>, Re
     let filled = started.map(|started| started.elapsed());
     let report = replica.report();
     let until_ms = match report.phase {
-        Phase::Ended(_) => return Err(Refusal::NoReplica("the replica that was woken has ended".to_owned())),
+        Phase::Ended(_) => return Err(Refusal::NoReplica("the woken replica has stopped".to_owned())),
         Phase::Awake { until_ms } if stands => until_ms.max(system_now_ms() + period.as_millis() as u64),
         Phase::Awake { until_ms } => until_ms,
         // It froze at this very moment.

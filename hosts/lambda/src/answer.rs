@@ -34,7 +34,7 @@ pub fn of(response: Response) -> Value {
         return error(
             507,
             "answer_too_large",
-            "Lambda gives no answers of more than 6 MiB: ask for less at once",
+            "the response exceeds Lambda's limit of 6 MiB: request less data at once",
             None,
         );
     }

@@ -24,8 +24,8 @@ pub struct Messages {
 }
 
 const ACCEPTED: &str = concat!(
-    r#"accepted are requests of a function URL or an API Gateway (HTTP API with payload 1.0 or 2.0, REST API with "#,
-    r#"proxy integration), {"wake":{"seconds":30}}, and the events of a RabbitMQ event source ("rmqMessagesByQueue")"#
+    r#"supported events are requests from a function URL or API Gateway (HTTP API with payload 1.0 or 2.0, REST API with "#,
+    r#"proxy integration), {"wake":{"seconds":30}}, and messages from a RabbitMQ event source ("rmqMessagesByQueue")"#
 );
 
 impl Invocation {
@@ -34,7 +34,7 @@ impl Invocation {
     }
 
     fn of(event: Value) -> Result<Self, String> {
-        let Value::Object(fields) = &event else { return Err("the event is no JSON object".to_owned()) };
+        let Value::Object(fields) = &event else { return Err("the event is not a JSON object".to_owned()) };
         if let Some(wake) = fields.get("wake") {
             return seconds_of(wake).map(|seconds| Self::Wake { seconds });
         }
@@ -45,7 +45,7 @@ impl Invocation {
             return http::read(event).map(Self::Http);
         }
         let names: Vec<&str> = fields.keys().take(8).map(String::as_str).collect();
-        Err(format!("an event with the fields [{}] is not known", names.join(", ")))
+        Err(format!("unrecognized event with the fields [{}]", names.join(", ")))
     }
 }
 
@@ -53,7 +53,7 @@ impl Invocation {
 pub fn seconds_of(wake: &Value) -> Result<f64, String> {
     let seconds = wake.get("seconds").and_then(Value::as_f64);
     let in_bounds = seconds.filter(|seconds| *seconds > 0.0 && *seconds <= WAKE_SECONDS_MAX);
-    in_bounds.ok_or_else(|| format!("a wake must have `seconds`: a number above 0 and up to {WAKE_SECONDS_MAX}"))
+    in_bounds.ok_or_else(|| format!("a wake request needs `seconds`: a number above 0 and up to {WAKE_SECONDS_MAX}"))
 }
 
 #[cfg(test)]
@@ -67,7 +67,7 @@ mod tests {
         assert!(matches!(Invocation::read(json!({"wake": {"seconds": 30}})), Ok(Invocation::Wake { seconds: 30.0 })));
         for wrong in [json!({}), json!({"seconds": 0}), json!({"seconds": "30"}), json!({"seconds": 901}), json!(30)] {
             let error = Invocation::read(json!({ "wake": wrong })).expect_err("it is none");
-            assert!(error.contains("above 0 and up to 900") && error.contains("accepted are"), "{error}");
+            assert!(error.contains("above 0 and up to 900") && error.contains("supported events are"), "{error}");
         }
     }
 

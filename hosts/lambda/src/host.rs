@@ -177,12 +177,12 @@ impl Host {
 
     async fn wake_over_http(&self, request: &Request, deadline_ms: u64) -> Value {
         if request.method != "POST" {
-            let message = "this path is for POST, with {\"seconds\":30}";
+            let message = "this path only accepts POST, with a body such as {\"seconds\":30}";
             return answer::error(405, "bad_method", message, Some(("allow", "POST")));
         }
         let seconds = match serde_json::from_slice::<Value>(&request.body) {
             Ok(body) => event::seconds_of(&body).map_err(NoWake::Malformed),
-            Err(error) => Err(NoWake::Malformed(format!("the body is no JSON: {error}"))),
+            Err(error) => Err(NoWake::Malformed(format!("the body is not JSON: {error}"))),
         };
         let outcome = match seconds {
             Ok(seconds) => self.wake(seconds, deadline_ms).await.map_err(NoWake::NoAnswer),
@@ -221,7 +221,7 @@ impl Host {
     async fn messages(&self, messages: Messages, deadline_ms: u64) -> Result<Value, Diagnostic> {
         let (received, broken) = (messages.bodies.len(), messages.broken);
         if broken > 0 {
-            warn!(broken, "messages of the event source are not in base64 and were dropped");
+            warn!(broken, "dropped event source messages that are not valid base64");
         }
         let deadline = instant(deadline_ms);
         let no_replica = |error: NoAnswer| failure("Dayfly.NoReplica", &error);
@@ -230,7 +230,8 @@ impl Host {
         match timeout_at(deadline, present.replica.deliver(bodies)).await {
             Ok(true) => Ok(json!({ "received": received, "broken": broken })),
             Ok(false) | Err(_) => {
-                let reason = "what was made of the messages was not confirmed within the time: they have to come again";
+                let reason =
+                    "the result of processing the messages was not confirmed in time: they must be redelivered";
                 Err(failure("Dayfly.NotDone", &reason))
             }
         }
@@ -264,7 +265,9 @@ impl Host {
             match extension.next().await {
                 Ok(invoked) => self.linger_after(&invoked).await,
                 Err(error) => {
-                    warn!("the extension has ended, so replicas are frozen before the answer: {error}");
+                    warn!(
+                        "the Lambda extension has stopped, so the replica is now frozen before each response: {error}"
+                    );
                     self.lingers.store(false, Ordering::SeqCst);
                     return;
                 }
@@ -278,7 +281,7 @@ impl Host {
         let mut answered = self.answered.subscribe();
         let is_answered = answered.wait_for(|answered| answered.contains(&invoked.request_id));
         if timeout_at(deadline, is_answered).await.is_err() {
-            warn!(request_id = invoked.request_id, "there is no answer at the deadline");
+            warn!(request_id = invoked.request_id, "the invocation reached its deadline without a response");
             return;
         }
         let Ok(Some(present)) = timeout_at(deadline, self.life.present()).await else { return };
@@ -295,7 +298,7 @@ impl Host {
         if present.frozen(deadline).await {
             present.tell_unsent();
         } else {
-            warn!(request_id = invoked.request_id, "the replica is not frozen at the deadline");
+            warn!(request_id = invoked.request_id, "the invocation reached its deadline before the replica was frozen");
         }
     }
 }

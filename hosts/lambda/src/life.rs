@@ -105,8 +105,8 @@ impl Present {
         if unsent > 0 {
             warn!(
                 replica = self.replica.name(),
-                "frozen with {unsent} writes that the broker has not taken: they go out after the next event, and are lost if \
-                 Lambda ends this environment before"
+                "frozen with {unsent} writes that the broker has not accepted: they will be sent after the next \
+                 event, and are lost if Lambda shuts this environment down first"
             );
         }
     }
@@ -126,10 +126,10 @@ impl Present {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoAnswer {
     /// There is no replica: nothing was applied.
-    #[error("{0}; nothing was applied: send it again")]
+    #[error("{0}; nothing was applied: retry the request")]
     NoReplica(String),
     /// It ended, or the time was over, after it had taken the request.
-    #[error("the replica did not answer: a write may or may not have been applied")]
+    #[error("the replica did not respond: a write may or may not have been applied")]
     InDoubt,
 }
 
@@ -149,7 +149,7 @@ impl Life {
     /// [`NoAnswer::NoReplica`]: there is none by `deadline`, since the broker cannot be reached, say. The next event
     /// tries again.
     pub async fn awake(&self, grant: Grant, deadline: Instant) -> Result<Present, NoAnswer> {
-        let too_late = |_| NoAnswer::NoReplica("there was no broker and no replica within the time".to_owned());
+        let too_late = |_| NoAnswer::NoReplica("timed out waiting for a broker connection and a replica".to_owned());
         let mut present = timeout_at(deadline, self.present.lock()).await.map_err(too_late)?;
         if let Some(known) = present.clone() {
             // It waits a bounded time for the broker; what does not fit before the deadline goes on after the thaw.
@@ -219,7 +219,7 @@ impl Life {
                 Ok(Err(InvokeError::InDoubt)) | Err(_) => return Err(NoAnswer::InDoubt),
             }
         }
-        Err(NoAnswer::NoReplica("the replica did not take the request".to_owned()))
+        Err(NoAnswer::NoReplica("the replica did not accept the request".to_owned()))
     }
 
     pub async fn leave(&self, deadline: Instant) {

@@ -51,16 +51,16 @@ fn main() -> ExitCode {
     let began = Instant::now();
     let Some(address) = variable(API_VARIABLE) else {
         eprintln!(
-            "bootstrap: {API_VARIABLE} is missing. This is Dayfly's program for AWS Lambda, which Lambda starts as the \
-             `bootstrap` of a function with the runtime provided.al2023. On this machine it runs under an emulator, \
-             such as `cargo lambda watch`. It takes its settings from DAYFLY_BROKER, DAYFLY_CLUSTER and others"
+            "bootstrap: {API_VARIABLE} is missing. This is Dayfly's AWS Lambda host, which Lambda starts as the \
+             `bootstrap` of a function with the provided.al2023 runtime. To run it locally, use an emulator such as \
+             `cargo lambda watch`. It reads its settings from DAYFLY_BROKER, DAYFLY_CLUSTER and other variables"
         );
         return ExitCode::from(2);
     };
     let tokio = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKERS).enable_all().build();
     let outcome = match tokio {
         Ok(tokio) => tokio.block_on(run(&address, began)),
-        Err(error) => Err(format!("no threads: {error}")),
+        Err(error) => Err(format!("cannot start the async runtime: {error}")),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -89,7 +89,9 @@ async fn run(address: &str, began: Instant) -> Result<(), String> {
             tokio::spawn(async move { host.linger(&extension).await });
         }
         // Some emulators have none.
-        Err(error) => warn!("no extension, so replicas are frozen before the answer: {error}"),
+        Err(error) => {
+            warn!("cannot register the Lambda extension, so the replica is frozen before each response: {error}")
+        }
     }
     tokio::spawn(end_when_told(Arc::clone(&host)));
     debug!(ms = began.elapsed().as_secs_f64() * 1_000.0, "ready for events");
@@ -128,8 +130,8 @@ fn prepare() -> Result<Host, Unfit> {
     let given_mib = variable("AWS_LAMBDA_FUNCTION_MEMORY_SIZE").and_then(|mib| mib.parse::<u64>().ok());
     if let Some(given_mib) = given_mib.filter(|mib| *mib < memory_bytes >> 20) {
         warn!(
-            "the function has {given_mib} MiB, and a full store with its views may take {} MiB: give it more, or a smaller \
-             DAYFLY_STORE_MIB",
+            "the function has {given_mib} MiB of memory, but a full store with views may need {} MiB: increase the \
+             memory or lower DAYFLY_STORE_MIB",
             memory_bytes >> 20
         );
     }
@@ -144,7 +146,7 @@ fn prepare() -> Result<Host, Unfit> {
     }
     let gate = Gate::of(&runtime);
     if gate.is_none() {
-        warn!("without DAYFLY_TOKEN_KEYS whoever may invoke this function can read, change and delete everything");
+        warn!("without DAYFLY_TOKEN_KEYS, anyone who can invoke this function can read, change and delete everything");
     }
     let linger = environment.linger;
     let life = Life::new(runtime, environment).map_err(|error| bad(format!("DAYFLY_BROKER: {error}")))?;
@@ -155,7 +157,8 @@ fn component_folder(environment: &Environment) -> Result<PathBuf, String> {
     if let Some(folder) = &environment.component_dir {
         return Ok(folder.clone());
     }
-    let program = env::current_exe().map_err(|error| format!("where this program is cannot be told: {error}"))?;
+    let program =
+        env::current_exe().map_err(|error| format!("cannot determine the path of this executable: {error}"))?;
     Ok(program.parent().map(PathBuf::from).unwrap_or_default())
 }
 

@@ -22,9 +22,9 @@ pub struct RuntimeApi {
 
 impl RuntimeApi {
     pub fn new(address: &str) -> Result<Self, String> {
-        let endpoint: Uri = address.parse().map_err(|error| format!("{address:?} is no address: {error}"))?;
+        let endpoint: Uri = address.parse().map_err(|error| format!("{address:?} is not a valid address: {error}"))?;
         if endpoint.authority().is_none() {
-            return Err(format!("{address:?} is no address: it names no host"));
+            return Err(format!("{address:?} is not a valid address: it has no host"));
         }
         Ok(Self { client: PooledClient::builder().with_endpoint(endpoint).build() })
     }
@@ -41,7 +41,7 @@ impl RuntimeApi {
         let body = json!({ "events": ["INVOKE"] });
         let headers = [("lambda-extension-name", NAME)];
         let (identifier, _) = self.call(Method::POST, "/2020-01-01/extension/register", &headers, Some(&body)).await?;
-        let identifier = identifier.ok_or_else(|| "the extension got no identifier".to_owned())?;
+        let identifier = identifier.ok_or_else(|| "Lambda returned no identifier for the extension".to_owned())?;
         Ok(Extension { platform: self, identifier })
     }
 
@@ -92,6 +92,6 @@ impl Extension {
         const PATH: &str = "/2020-01-01/extension/event/next";
         let headers = [(IDENTIFIER, self.identifier.as_str())];
         let (_, body) = self.platform.call(Method::GET, PATH, &headers, None).await?;
-        serde_json::from_slice(&body).map_err(|error| format!("GET {PATH}: no event: {error}"))
+        serde_json::from_slice(&body).map_err(|error| format!("GET {PATH}: malformed event: {error}"))
     }
 }

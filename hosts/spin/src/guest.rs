@@ -92,7 +92,7 @@ async fn handle(request: Request) -> Result<Response, Error> {
             // A body that is too long is passed on as far as it takes for the component to refuse it.
             Ok(chunk) => body.extend_from_slice(&chunk[..chunk.len().min(BODY_BYTES_MAX - body.len())]),
             Err(error) => {
-                let text = format!("the body did not come to its end: {error}");
+                let text = format!("the request body was truncated: {error}");
                 return refusal(400, "broken_body", &text).into_response().map_err(Error::from);
             }
         }

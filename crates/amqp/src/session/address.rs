@@ -37,7 +37,8 @@ impl Address {
         let refuse = |reason: &str| {
             let shown = masked(url);
             format!(
-                "the variable `broker`, {shown}, is no URL of a broker, as amqp://user:password@host:5672/vhost: {reason}"
+                "the variable `broker` ({shown}) is not a valid broker URL such as \
+                 amqp://user:password@host:5672/vhost: {reason}"
             )
         };
         let Some((scheme, rest)) = url.split_once("://") else {
@@ -49,13 +50,15 @@ impl Address {
             _ => return Err(refuse("it does not begin with `amqp://` or `amqps://`")),
         };
         if has_bare_separator(url) {
-            return Err(refuse("the password seems to have a / as it is, which is written %2F"));
+            return Err(refuse("the password seems to contain an unescaped /; write it as %2F"));
         }
         let (rest, query) = rest.split_once('?').map_or((rest, None), |(rest, query)| (rest, Some(query)));
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
         let (user_info, place) =
             authority.rsplit_once('@').map_or((None, authority), |(user, place)| (Some(user), place));
-        let decode = |text: &str, what: &str| decoded(text).ok_or_else(|| refuse(&format!("{what} is badly encoded")));
+        let decode = |text: &str, what: &str| {
+            decoded(text).ok_or_else(|| refuse(&format!("{what} has invalid percent-encoding")))
+        };
         let (user, password) = match user_info {
             None => ("guest".to_owned(), "guest".to_owned()),
             Some(info) => {
@@ -65,8 +68,9 @@ impl Address {
         };
         let (host, port) = match place.strip_prefix('[') {
             Some(literal) => {
-                let (host, port) = literal.split_once(']').ok_or_else(|| refuse("a bracket is not closed"))?;
-                let after = "what follows the bracket is no port";
+                let (host, port) =
+                    literal.split_once(']').ok_or_else(|| refuse("the IPv6 address has no closing bracket"))?;
+                let after = "only a port may follow the IPv6 address";
                 let port = match port {
                     "" => None,
                     port => Some(port.strip_prefix(':').ok_or_else(|| refuse(after))?),
@@ -78,7 +82,7 @@ impl Address {
         let port = match port {
             None if is_tls => 5671,
             None => 5672,
-            Some(port) => port.parse().map_err(|_| refuse("the port is no number up to 65535"))?,
+            Some(port) => port.parse().map_err(|_| refuse("the port is not a number from 0 to 65535"))?,
         };
         let host = if host.is_empty() { "localhost" } else { host }.to_owned();
         let vhost = if path.is_empty() { "/".to_owned() } else { decode(path, "the vhost")? };
@@ -87,13 +91,13 @@ impl Address {
         }
         // PLAIN ends each with a zero.
         if user.contains('\0') || password.contains('\0') {
-            return Err(refuse("user or password holds a zero byte"));
+            return Err(refuse("the user or password contains a NUL byte"));
         }
         let heartbeat_s = match query {
             None | Some("") => None,
             Some(query) => {
                 let seconds = query.strip_prefix("heartbeat=").and_then(|seconds| seconds.parse().ok());
-                Some(seconds.ok_or_else(|| refuse("of a query, only `?heartbeat=SECONDS` is known here"))?)
+                Some(seconds.ok_or_else(|| refuse("the only supported query is `?heartbeat=SECONDS`"))?)
             }
         };
         Ok(Self { host, port, is_tls, user, password, vhost, heartbeat_s })
@@ -181,7 +185,7 @@ mod tests {
             &format!("amqp://u:s3cret@h/{}", "v".repeat(256)),
         ] {
             let reason = Address::read(url).err().unwrap_or_else(|| panic!("{url} is taken"));
-            assert!(reason.contains("`broker`") && reason.contains("is no URL"), "{reason}");
+            assert!(reason.contains("`broker`") && reason.contains("is not a valid broker URL"), "{reason}");
             assert!(!reason.contains("s3cret"), "{reason}");
         }
         assert!(!format!("{:?}", read("amqp://u:s3cret@h/")).contains("s3cret"));

@@ -106,7 +106,7 @@ impl Session {
     ) -> Result<(), Fault> {
         let tag = deliver.delivery_tag;
         if tag != self.last_tag + 1 {
-            return Err(Fault("deliveries are not numbered one by one"));
+            return Err(Fault("delivery tags are not consecutive"));
         }
         self.last_tag = tag;
         if matches!(self.phase, Phase::Closing) {
@@ -116,7 +116,7 @@ impl Session {
             INBOX_TAG => Source::Inbox,
             COMBINER_TAG => Source::Combiner,
             ANYONE_TAG => Source::Anyone,
-            _ => return Err(Fault("a delivery is for no consumer")),
+            _ => return Err(Fault("received a delivery for an unknown consumer")),
         };
         if source == Source::Inbox && header.kind.as_deref() == Some(TAKE_OVER) {
             self.acknowledge(&[tag]);

@@ -35,7 +35,7 @@ pub(super) struct Message {
     pub(super) body: Vec<u8>,
 }
 
-const OUT_OF_ORDER: Fault = Fault("a message's frames come out of order");
+const OUT_OF_ORDER: Fault = Fault("the frames of a message arrived out of order");
 
 impl Content {
     /// Whether another method may come.
@@ -63,7 +63,7 @@ impl Content {
     pub(super) fn take_piece(&mut self, piece: &[u8]) -> Result<Option<Message>, Fault> {
         let Self::Partly(message, missing) = self else { return Err(OUT_OF_ORDER) };
         let left = missing.checked_sub(piece.len() as u64);
-        *missing = left.ok_or(Fault("a message is longer than it said"))?;
+        *missing = left.ok_or(Fault("a message body is longer than its declared size"))?;
         if message.header.size <= BODY_BYTES_MAX {
             message.body.extend_from_slice(piece);
         }

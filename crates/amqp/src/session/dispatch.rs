@@ -29,7 +29,7 @@ impl Session {
                 }
             }
             Incoming::Method(..) | Incoming::Header(..) | Incoming::Body(..) => {
-                Err(Fault("a frame comes over a channel that is not open"))
+                Err(Fault("received a frame on a channel that is not open"))
             }
         }
     }
@@ -74,7 +74,7 @@ impl Session {
 
     fn on_channel(&mut self, number: u16, class: AMQPClass) -> Result<(), Fault> {
         if !self.contents[index(number)].is_none() {
-            return Err(Fault("a method comes in the midst of a message"));
+            return Err(Fault("received a method in the middle of a message"));
         }
         match class {
             AMQPClass::Channel(channel::AMQPMethod::Close(close)) => {
@@ -95,7 +95,7 @@ impl Session {
             AMQPClass::Channel(channel::AMQPMethod::Flow(flow)) => {
                 let ok = channel::AMQPMethod::FlowOk(channel::FlowOk { active: flow.active });
                 self.writer.method(number, AMQPClass::Channel(ok));
-                self.blocked = (!flow.active).then(|| "the broker asked for a pause".to_owned());
+                self.blocked = (!flow.active).then(|| "the broker paused publishing (flow control)".to_owned());
                 self.write_frames();
                 Ok(())
             }

@@ -66,7 +66,10 @@ impl Session {
 
     /// The log was declared, and is gone.
     pub(super) fn on_mark_returned(&mut self) {
-        let reason = format!("the log {} does not take its mark", self.opening.names.log);
+        let reason = format!(
+            "the broker log {} no longer exists: the end marker published to it was returned",
+            self.opening.names.log
+        );
         self.fail(Refusal::Unreachable(reason));
     }
 

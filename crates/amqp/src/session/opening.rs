@@ -81,11 +81,13 @@ impl Session {
     pub(super) fn on_start(&mut self, start: &Start) -> Result<(), Fault> {
         let Phase::Greeting { give_up_ms } = self.phase else { return Err(UNASKED) };
         if start.version != (0, 9) {
-            return Err(Fault("another version"));
+            return Err(Fault("unsupported protocol version"));
         }
         if !start.takes_plain {
             let address = &self.opening.address;
-            let reason = format!("{address} does not take user and password (PLAIN); permit that in its configuration");
+            let reason = format!(
+                "{address} does not offer password authentication (PLAIN); enable it in the broker's configuration"
+            );
             self.fail(Refusal::Refused(reason));
             return Ok(());
         }
@@ -111,11 +113,11 @@ impl Session {
         let theirs = if tune.frame_max == 0 { FRAME_BYTES_MAX } else { tune.frame_max as usize };
         let frame_max = theirs.min(FRAME_BYTES_MAX);
         if frame_max < FRAME_BYTES_MIN {
-            return Err(Fault("its frames are smaller than AMQP allows"));
+            return Err(Fault("its maximum frame size is below the AMQP minimum"));
         }
         if tune.channel_max != 0 && usize::from(tune.channel_max) < CHANNELS {
             let reason = format!(
-                "{} permits {} channels a connection, and {CHANNELS} are needed; raise its `channel_max`",
+                "{} allows {} channels per connection, but {CHANNELS} are needed; raise its `channel_max`",
                 self.opening.address, tune.channel_max
             );
             self.fail(Refusal::Refused(reason));

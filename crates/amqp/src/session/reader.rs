@@ -106,17 +106,17 @@ impl Reader {
         }
         let size = u32::from_be_bytes([s0, s1, s2, s3]) as usize;
         if size > self.frame_max - AROUND {
-            return Err(Fault("a frame is larger than was agreed on"));
+            return Err(Fault("a frame exceeds the negotiated maximum size"));
         }
         let Some(frame) = rest.get(..size + AROUND) else { return Ok(None) };
         if frame[size + BEFORE] != END {
-            return Err(Fault("a frame does not end where it should"));
+            return Err(Fault("a frame has no valid frame-end byte"));
         }
         let payload = &frame[BEFORE..size + BEFORE];
         let channel = u16::from_be_bytes(channel);
         let incoming = match kind {
             METHOD => method(channel, payload)?,
-            HEADER => Incoming::Header(channel, Header::read(payload).ok_or(Fault("a message's header is broken"))?),
+            HEADER => Incoming::Header(channel, Header::read(payload).ok_or(Fault("malformed message header"))?),
             BODY => Incoming::Body(channel, payload.to_vec()),
             _ => Incoming::Heartbeat,
         };
@@ -125,19 +125,19 @@ impl Reader {
     }
 }
 
-const NO_FRAME: Fault = Fault("what comes is no frame of AMQP");
+const NO_FRAME: Fault = Fault("received data that is not an AMQP frame");
 
 fn method(channel: u16, payload: &[u8]) -> Result<Incoming, Fault> {
-    let Some(&[c0, c1, m0, m1]) = payload.first_chunk::<4>() else { return Err(Fault("a method is cut short")) };
+    let Some(&[c0, c1, m0, m1]) = payload.first_chunk::<4>() else { return Err(Fault("truncated method frame")) };
     let id = (u16::from_be_bytes([c0, c1]), u16::from_be_bytes([m0, m1]));
     if id == START {
-        return Start::read(&payload[4..]).map(Incoming::Start).ok_or(Fault("the greeting is broken"));
+        return Start::read(&payload[4..]).map(Incoming::Start).ok_or(Fault("malformed connection.start method"));
     }
     if !METHODS.contains(&id) {
-        return Err(Fault("a method is none that a broker sends to us"));
+        return Err(Fault("received an unsupported method"));
     }
     match parse_class(payload) {
         Ok(([], class)) => Ok(Incoming::Method(channel, class)),
-        Ok(_) | Err(_) => Err(Fault("a method is broken")),
+        Ok(_) | Err(_) => Err(Fault("malformed method frame")),
     }
 }

@@ -206,7 +206,7 @@ fn what_is_larger_than_agreed_is_a_fault_before_it_has_come() {
     let mut session = ready();
     session.take_in(&[3, 0, 2, 0xFF, 0xFF, 0xFF, 0xFF], 0);
     let told = events(&mut session);
-    assert!(matches!(told.as_slice(), [SessionEvent::Broken(reason)] if reason.contains("larger")), "{told:?}");
+    assert!(matches!(told.as_slice(), [SessionEvent::Broken(reason)] if reason.contains("exceeds")), "{told:?}");
 
     // A header may promise anything: nothing is set aside for it.
     let mut session = ready();
@@ -480,7 +480,7 @@ fn signs_of_life_are_given_and_missed() {
     assert_eq!(events(&mut session), []);
     session.tick(29_000);
     let told = events(&mut session);
-    assert!(matches!(told.as_slice(), [SessionEvent::Broken(it)] if it.contains("silent")), "{told:?}");
+    assert!(matches!(told.as_slice(), [SessionEvent::Broken(it)] if it.contains("missed its heartbeats")), "{told:?}");
     assert_eq!(session.next_tick_ms(), None);
 }
 

@@ -295,7 +295,7 @@ fn or_absent<T>(looked: Result<T, lapin::Error>, name: &str) -> Result<Option<T>
             lapin::ErrorKind::ProtocolError(said) if *said.kind() == AMQPErrorKind::Soft(AMQPSoftError::NOTFOUND) => {
                 Ok(None)
             }
-            _ => Err(error).refused(|| format!("looking at {name}")),
+            _ => Err(error).refused(|| format!("inspecting {name}")),
         },
     }
 }
@@ -305,7 +305,8 @@ const TEMPORARY_MS: u64 = 60_000;
 
 /// Does what replicas do, with things of its own.
 async fn permissions(connection: &Connection, names: &Names, logs: bool) -> Result<Vec<Permission>, BrokerError> {
-    let random = getrandom::u64().map_err(|error| BrokerError::Refused(format!("no randomness: {error}")))?;
+    let random =
+        getrandom::u64().map_err(|error| BrokerError::Refused(format!("cannot generate a random number: {error}")))?;
     let name = names.doctor(random);
     let mut tried = Vec::new();
     let mut note = |what, outcome: Result<(), BrokerError>| {
@@ -320,9 +321,9 @@ async fn permissions(connection: &Connection, names: &Names, logs: bool) -> Resu
     let made = over(connection, async |channel: &Channel| declare(channel, &name, table(&expires)).await.map(drop));
     note("declare a queue", made.await?);
     let bound = over(connection, async |channel: &Channel| fan_out(channel, &name).await);
-    note("declare an exchange, bind a queue to it", bound.await?);
+    note("declare an exchange and bind a queue to it", bound.await?);
     let came = over(connection, async |channel: &Channel| round_trip(channel, &name).await);
-    note("publish to everyone, confirmed, and consume", came.await?);
+    note("broadcast with publisher confirms, and consume", came.await?);
     let sent = over(connection, async |channel: &Channel| publish(channel, "", &name).await);
     note("publish to a queue", sent.await?);
     let stream = format!("{name}.stream");
@@ -330,7 +331,7 @@ async fn permissions(connection: &Connection, names: &Names, logs: bool) -> Resu
         let options = [("x-queue-type", Argument::Word("stream")), ("x-max-age", Argument::Word("1m"))];
         let made =
             over(connection, async |channel: &Channel| declare(channel, &stream, table(&options)).await.map(drop));
-        note("keep a log (a stream)", made.await?);
+        note("declare a stream for the broker log", made.await?);
     }
     // To delete one that is absent succeeds.
     for queue in [&stream, &name] {
@@ -352,7 +353,8 @@ const OVERFLOW_MESSAGES: usize = 32;
 
 /// Overfills a temporary inbox, to see whether a policy overrides its `drop-head`.
 async fn overflow(connection: &Connection, names: &Names, limit: DeliveryLimit) -> Result<Permission, BrokerError> {
-    let random = getrandom::u64().map_err(|error| BrokerError::Refused(format!("no randomness: {error}")))?;
+    let random =
+        getrandom::u64().map_err(|error| BrokerError::Refused(format!("cannot generate a random number: {error}")))?;
     let bounds = Bounds { inbox_bytes: 1, ..Bounds::default() };
     let inbox = Queue::inbox(names, &format!("doctor-{random:016x}"), &bounds, TEMPORARY_MS);
     let name = inbox.name.as_str();
@@ -401,6 +403,6 @@ async fn round_trip(channel: &Channel, name: &str) -> Result<(), BrokerError> {
     let consumer = channel.basic_consume(name.into(), "".into(), options, FieldTable::default()).await;
     match consumer.refused(doing)?.next().await {
         Some(delivery) => delivery.refused(doing).map(drop),
-        None => Err(BrokerError::Unreachable(format!("{}: the broker ended it", doing()))),
+        None => Err(BrokerError::Unreachable(format!("{}: the broker cancelled the consumer", doing()))),
     }
 }

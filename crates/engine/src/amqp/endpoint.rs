@@ -28,7 +28,7 @@ impl Endpoint {
     pub(super) fn new(config: &AmqpConfig) -> Result<Self, BrokerError> {
         let refuse = |reason: String| BrokerError::Refused(reason);
         let read = match has_bare_separator(&config.url) {
-            true => Err("the password seems to have a /, ? or # as it is".to_owned()),
+            true => Err("the password seems to contain an unescaped /, ? or #".to_owned()),
             false => AMQPUri::from_str(&config.url),
         };
         let mut uri = read.map_err(|reason| {
@@ -36,8 +36,9 @@ impl Endpoint {
             // Some reasons repeat it.
             let reason = reason.replace(&config.url, &shown);
             refuse(format!(
-                "{shown} is no URL of a broker, as amqp://user:password@host:5672/vhost: {reason}. In user, password and vhost some \
-                 characters are percent-encoded: / is %2F, @ %40, : %3A, # %23, ? %3F, % %25 and a space %20"
+                "{shown} is not a valid broker URL such as amqp://user:password@host:5672/vhost: {reason}. \
+                 Percent-encode special characters in the user, password and vhost: / is %2F, @ %40, : %3A, # %23, ? \
+                 %3F, % %25 and a space %20"
             ))
         })?;
         if let Some(host) = literal_v6(&config.url) {
@@ -54,9 +55,9 @@ impl Endpoint {
             None => None,
             Some(file) => {
                 let text = std::fs::read_to_string(file)
-                    .map_err(|error| refuse(format!("the CA file {}: {error}", file.display())))?;
+                    .map_err(|error| refuse(format!("cannot read the CA file {}: {error}", file.display())))?;
                 if !text.contains("-----BEGIN CERTIFICATE-----") {
-                    return Err(refuse(format!("the CA file {} holds no certificate in PEM", file.display())));
+                    return Err(refuse(format!("the CA file {} contains no PEM certificate", file.display())));
                 }
                 Some(text)
             }
@@ -96,8 +97,9 @@ impl Endpoint {
             .with_client_property("product".into(), "Dayfly".into())
             .with_client_property("version".into(), env!("CARGO_PKG_VERSION").into())
             .with_connection_name(format!("dayfly {}", self.cluster).into());
-        let runtime = lapin::runtime::default_runtime()
-            .map_err(|error| BrokerError::Refused(format!("there is no runtime: {}", refusal::plain(&error))))?;
+        let runtime = lapin::runtime::default_runtime().map_err(|error| {
+            BrokerError::Refused(format!("no async runtime is available: {}", refusal::plain(&error)))
+        })?;
         let attempt = Connection::connect_uri_with_config(self.uri.clone(), properties, self.tls(), runtime);
         match timeout(self.limit, attempt).await {
             Ok(Ok(connection)) => Ok(connection),
@@ -167,9 +169,9 @@ mod tests {
         };
         for url in ["http://u:secret@h", "amqp://u:secret@h:99999", "u:secret@h", "h"] {
             let reason = refused(AmqpConfig::new(url, "c"));
-            assert!(reason.contains("is no URL") && !reason.contains("secret"), "{reason}");
+            assert!(reason.contains("is not a valid broker URL") && !reason.contains("secret"), "{reason}");
         }
-        assert!(refused(AmqpConfig::new("amqp://h", "C")).contains("is no name of a cluster"));
+        assert!(refused(AmqpConfig::new("amqp://h", "C")).contains("is not a valid cluster name"));
         let ca_file = Some("no-such-file.pem".into());
         assert!(refused(AmqpConfig { ca_file, ..AmqpConfig::new("amqps://h", "c") }).contains("no-such-file.pem"));
     }

@@ -40,13 +40,13 @@ pub(super) async fn read(endpoint: &Endpoint) -> Result<Greeting, BrokerError> {
 async fn converse(endpoint: &Endpoint) -> Result<Greeting, BrokerError> {
     let on_socket = |error| refusal::of_socket(&error, &endpoint.address, endpoint.is_tls());
     let runtime = lapin::runtime::default_runtime()
-        .map_err(|error| BrokerError::Refused(format!("there is no runtime: {}", refusal::plain(&error))))?;
+        .map_err(|error| BrokerError::Refused(format!("no async runtime is available: {}", refusal::plain(&error))))?;
     let tls = endpoint.tls();
     let stream = endpoint.uri().connect_with_config_async(tls.as_ref(), &runtime).await;
     let mut stream = stream.map_err(on_socket)?;
     let header = AMQPFrame::ProtocolHeader(ProtocolVersion::amqp_0_9_1());
     let (hello, _) = gen_frame(&header)(WriteContext::from(Vec::new()))
-        .map_err(|error| BrokerError::Refused(format!("the protocol's header cannot be written: {error}")))?
+        .map_err(|error| BrokerError::Refused(format!("cannot encode the AMQP protocol header: {error}")))?
         .into_inner();
     stream.write_all(&hello).await.map_err(on_socket)?;
     stream.flush().await.map_err(on_socket)?;

@@ -56,7 +56,8 @@ pub(super) async fn open(shared: &Arc<Shared>, seat: Seat, publisher: Publisher)
     }
     let log = names.log.as_str();
     let doing = || format!("reading {log}");
-    let random = getrandom::u64().map_err(|error| BrokerError::Refused(format!("no randomness: {error}")))?;
+    let random =
+        getrandom::u64().map_err(|error| BrokerError::Refused(format!("cannot generate a random number: {error}")))?;
     let mark = LogMark { random };
     let properties = BasicProperties::default().with_type(LOG_MARK.into()).with_message_id(mark.to_string().into());
     let options = BasicPublishOptions { mandatory: true, immediate: false };
@@ -74,7 +75,9 @@ pub(super) async fn open(shared: &Arc<Shared>, seat: Seat, publisher: Publisher)
         Confirmation::Ack(Some(_)) | Confirmation::Nack(_) | Confirmation::NotRequested => {
             // It was declared once over this connection, and is gone.
             seat.note_declared(false);
-            return Err(BrokerError::Unreachable(format!("the log {log} does not take its mark")));
+            return Err(BrokerError::Unreachable(format!(
+                "the broker log {log} no longer exists: the end marker published to it was returned"
+            )));
         }
     }
     topology::prefetch(&channel, LOG_PREFETCH).await.refused(doing)?;
@@ -99,7 +102,9 @@ impl Journal {
                 None => {
                     // The first one is waited for, and then whatever has come.
                     let item = if batch.is_empty() {
-                        let silent = |_| BrokerError::Unreachable("the log stopped before its end".to_owned());
+                        let silent = |_| {
+                            BrokerError::Unreachable("timed out before reaching the end of the broker log".to_owned())
+                        };
                         timeout(limit, open.consumer.next()).await.map_err(silent)?
                     } else {
                         let Some(item) = open.consumer.next().now_or_never() else { break };
@@ -107,8 +112,8 @@ impl Journal {
                     };
                     match item {
                         Some(Ok(delivery)) => delivery,
-                        Some(Err(error)) => return Err(of_request(&error, "reading the log")),
-                        None => return Err(BrokerError::Unreachable("the log was deleted".to_owned())),
+                        Some(Err(error)) => return Err(of_request(&error, "reading the broker log")),
+                        None => return Err(BrokerError::Unreachable("the broker log was deleted".to_owned())),
                     }
                 }
             };
@@ -136,7 +141,7 @@ impl Journal {
         if let Some(tag) = last_tag.filter(|_| !ended) {
             // Gives the broker leave to send as many more; the stream keeps all.
             let acknowledged = open.channel.basic_ack(tag, BasicAckOptions { multiple: true }).await;
-            acknowledged.refused(|| "reading the log".to_owned())?;
+            acknowledged.refused(|| "reading the broker log".to_owned())?;
         }
         Ok((batch, ended))
     }

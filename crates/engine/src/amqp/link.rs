@@ -106,7 +106,8 @@ pub(super) async fn open(
         declare_shared(&seat, &mut consume, shared).await?;
         seat.note_declared(true);
     }
-    let random = getrandom::u64().map_err(|error| BrokerError::Refused(format!("no randomness: {error}")))?;
+    let random =
+        getrandom::u64().map_err(|error| BrokerError::Refused(format!("cannot generate a random number: {error}")))?;
     let birth = Birth { ms: system_now_ms(), random };
     let inbox = Queue::inbox(names, &attachment.name, &config.bounds(), attachment.retention_ms);
     let found = declare_and_bind(&seat, &mut consume, &inbox, shared).await;
@@ -477,12 +478,15 @@ impl Link for AmqpLink {
             let looked = timeout(PROBE_MAX, async { tokio::join!(look_at(&consume, &queue), publishes) }).await;
             match looked {
                 Ok((Ok(_), Ok(()))) => {}
-                Ok((Err(error), _)) => self.break_by(&error, "looking at the inbox"),
+                Ok((Err(error), _)) => self.break_by(&error, "inspecting the inbox"),
                 Ok((_, Err(error))) => self.break_with(error),
                 Err(_) => {
                     seats.iter().for_each(Seat::distrust);
                     let limit = PROBE_MAX.as_millis();
-                    let reason = format!("{} gave no sign of life within {limit} ms", self.shared.endpoint.address);
+                    let reason = format!(
+                        "{} did not respond to a liveness check within {limit} ms",
+                        self.shared.endpoint.address
+                    );
                     self.break_with(BrokerError::Unreachable(reason));
                 }
             }
@@ -490,7 +494,8 @@ impl Link for AmqpLink {
     }
 
     fn blocked(&self) -> Option<String> {
-        let rejected = "a queue rejects them, as a full inbox does under a policy with overflow: reject-publish";
+        let rejected =
+            "a queue is rejecting messages, as a full inbox does under a policy with overflow: reject-publish";
         let alarm = self.wires.as_ref()?.publisher.seat.blocked();
         alarm.or_else(|| self.outcomes.is_fan_out_rejected.then(|| rejected.to_owned()))
     }

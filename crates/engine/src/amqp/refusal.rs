@@ -10,8 +10,8 @@ use crate::broker::BrokerError;
 
 /// What these hosts call it.
 const HINTS: Hints = Hints {
-    other_settings: "use the settings that it was made with",
-    credentials: "check user and password in the URL, where / @ : # ? and % are percent-encoded",
+    other_settings: "use the settings that it was created with",
+    credentials: "check the user and password in the URL, where / @ : # ? and % must be percent-encoded",
     vhost: "check the URL's path",
     perhaps_tls: "use `amqps://`",
 };
@@ -99,18 +99,18 @@ pub(super) fn of_socket(error: &io::Error, address: &str, tls: bool) -> BrokerEr
             return Refusal::nothing_listens(address).into();
         }
         _ if tls && said.contains("UnknownIssuer") => {
-            "its certificate is of an authority that is not known here; give the authority's certificate as CA file"
+            "its certificate was issued by an unknown authority; pass that authority's certificate as the CA file"
         }
         _ if tls && said.contains("invalid peer certificate") => {
-            "its certificate does not hold; check its names and dates against the host in the URL"
+            "its certificate is invalid; check its validity dates, and that it covers the host in the URL"
         }
-        _ if tls && is_no_tls(error, &said) => "it does not speak TLS there; use the port for TLS, or `amqp://`",
+        _ if tls && is_no_tls(error, &said) => "that port does not speak TLS; use the TLS port, or `amqp://`",
         io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted | io::ErrorKind::UnexpectedEof if !tls => {
             return HINTS.closed_in_handshake(address, &said).into();
         }
         _ => return BrokerError::Unreachable(format!("connecting to {address}: {said}")),
     };
-    BrokerError::Refused(format!("no TLS with {address}: {hint} ({said})"))
+    BrokerError::Refused(format!("cannot establish TLS with {address}: {hint} ({said})"))
 }
 
 fn is_no_tls(error: &io::Error, said: &str) -> bool {
@@ -122,8 +122,10 @@ pub(super) fn plain(error: &Error) -> String {
     match error.kind() {
         ErrorKind::IOError(error) => error.to_string(),
         ErrorKind::ProtocolError(protocol) => protocol.get_message().to_string(),
-        ErrorKind::MissingHeartbeatError => "the broker was silent for too long".to_owned(),
-        ErrorKind::InvalidChannelState(..) | ErrorKind::InvalidConnectionState(_) => "it is closed".to_owned(),
+        ErrorKind::MissingHeartbeatError => "the broker missed its heartbeats".to_owned(),
+        ErrorKind::InvalidChannelState(..) | ErrorKind::InvalidConnectionState(_) => {
+            "the channel or connection is closed".to_owned()
+        }
         _ => error.to_string(),
     }
 }

@@ -84,7 +84,7 @@ pub(super) async fn look_at(channel: &Channel, queue: &str) -> Result<Standing, 
 pub(super) async fn is_absent(channel: &Channel, queue: &str) -> Result<bool, BrokerError> {
     match look_at(channel, queue).await {
         Err(error) if is_of_no_queue(&error) => Ok(true),
-        found => found.map(|_| false).refused(|| format!("looking for the queue {queue}")),
+        found => found.map(|_| false).refused(|| format!("looking up the queue {queue}")),
     }
 }
 

@@ -100,7 +100,7 @@ impl Catalog {
         self.note_listing(listing);
         let is_most = 2 * listing.bytes(|name| self.unread.contains_key(name)) >= listing.bytes(|_| true);
         match self.unread.values().next().filter(|_| is_most) {
-            Some(problem) => Err(VaultError(format!("{problem}; to start without it, move it away"))),
+            Some(problem) => Err(VaultError(format!("{problem}; to start without this object, move it elsewhere"))),
             None => Ok(()),
         }
     }

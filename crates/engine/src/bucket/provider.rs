@@ -40,7 +40,7 @@ fn s3(bucket: &str, listing_timeout: ListingTimeout) -> Opened {
     let region =
         variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION")).unwrap_or_else(|| "us-east-1".to_owned());
     if !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
-        return Err(format!("AWS_REGION must name a region, and is {region:?}").into());
+        return Err(format!("AWS_REGION must be a region name, not {region:?}").into());
     }
     let builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
@@ -109,7 +109,7 @@ impl CredentialProvider for FoundCredentials {
             Credentials::find().map_err(unfit)?;
         // They become headers.
         if token.iter().chain([&key_id]).any(|text| !text.bytes().all(|byte| byte.is_ascii_graphic())) {
-            return Err(unfit("the id of the key or the session token has a space or a line break in it".to_owned()));
+            return Err(unfit("the access key ID or session token contains a space or a line break".to_owned()));
         }
         Ok(Arc::new(AwsCredential { key_id, secret_key, token }))
     }

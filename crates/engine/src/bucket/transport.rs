@@ -91,7 +91,7 @@ fn roots(path: &str) -> Result<RootCerts, String> {
     let pem = std::fs::read(path).map_err(|error| format!("{path} cannot be read: {error}"))?;
     let certificate = |item| if let Ok(PemItem::Certificate(found)) = item { Some(found) } else { None };
     let certificates: Vec<_> = parse_pem(&pem).take_while(Result::is_ok).filter_map(certificate).collect();
-    if certificates.is_empty() { Err(format!("{path} holds no certificate in PEM")) } else { Ok(certificates.into()) }
+    if certificates.is_empty() { Err(format!("{path} contains no PEM certificate")) } else { Ok(certificates.into()) }
 }
 
 impl HttpConnector for Transport {
@@ -116,7 +116,7 @@ impl HttpService for Transport {
                     Some(transient) => transient.into(),
                     None => return Ok(response.map(Into::into)),
                 },
-                Err(ureq::Error::Timeout(_)) => Transient(format!("{host} does not answer in time")).into(),
+                Err(ureq::Error::Timeout(_)) => Transient(format!("{host} did not respond in time")).into(),
                 Err(error) => {
                     let reason = format!("{host} cannot be reached ({error})");
                     if is_transient(&error) { Transient(reason).into() } else { reason.into() }

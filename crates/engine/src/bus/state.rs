@@ -139,7 +139,7 @@ impl State {
     /// Forgets a link, as if it had been cut.
     pub(super) fn disconnect(&mut self, id: LinkId, name: &str) {
         if self.has_inbox(id, name) {
-            self.end(name, BrokerError::Unreachable("the link was dropped".to_owned()));
+            self.end(name, BrokerError::Unreachable("the broker connection was dropped".to_owned()));
         }
         self.ended.remove(&id);
     }

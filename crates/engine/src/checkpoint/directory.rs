@@ -123,7 +123,7 @@ impl DirectoryVault {
     ) -> Result<T, VaultError> {
         let directory = Arc::clone(&self.0);
         let done = tokio::task::spawn_blocking(move || work(&directory)).await;
-        done.unwrap_or_else(|_| Err(VaultError("the process is ending".to_owned())))
+        done.unwrap_or_else(|_| Err(VaultError("the process is shutting down".to_owned())))
     }
 }
 
@@ -181,7 +181,7 @@ impl Directory {
         let mut loaded = Loaded::default();
         for path in self.files(PART)? {
             let problem = match (Name::of(&path), fs::read(&path)) {
-                (None, _) => "has no name of a part".to_owned(),
+                (None, _) => "is not a valid name for a checkpoint part".to_owned(),
                 (Some(_), Err(error)) => format!("cannot be read: {error}"),
                 (Some(name), Ok(bytes)) => match file::parse(&name, &bytes) {
                     Some((part, hash)) => {
@@ -189,7 +189,7 @@ impl Directory {
                         loaded.parts.push(part);
                         continue;
                     }
-                    None => "is broken: its bytes are not those that were written".to_owned(),
+                    None => "is corrupt: its contents have changed since it was written".to_owned(),
                 },
             };
             loaded.broken.push(VaultError::left(format_args!("{} {problem}", path.display())));
@@ -200,7 +200,7 @@ impl Directory {
     /// Stores parts, all or none. What stands here with the same bytes is not written again.
     fn store(&self, parts: &[Part], others: &[DirectoryVault]) -> Result<(), VaultError> {
         if let Some(part) = parts.iter().find(|part| !file::is_key(&part.key)) {
-            return Err(VaultError(format!("{:?} is no key of a part", part.key)));
+            return Err(VaultError(format!("{:?} is not a valid key for a checkpoint part", part.key)));
         }
         let mut contained = self.contained();
         let hashed = parts.iter().map(|part| (part, file::hash(&part.chunk)));

@@ -38,11 +38,11 @@ impl FolderLock {
     /// It cannot be made or written, or a file of somebody else has the lock's name.
     pub fn try_take(path: &Path) -> Result<Option<Self>, VaultError> {
         limits_are_errors();
-        fs::create_dir_all(path).map_err(|error| failed(path, "cannot be made", &error))?;
+        fs::create_dir_all(path).map_err(|error| failed(path, "cannot be created", &error))?;
         let lock_path = path.join(LOCK);
         let written = match fs::read(&lock_path) {
             Ok(bytes) => Written::parse(&bytes).ok_or_else(|| {
-                VaultError(format!("{} is no lock of Dayfly's: take another folder", lock_path.display()))
+                VaultError(format!("{} is not a Dayfly lock file: use a different directory", lock_path.display()))
             })?,
             // It is new, or whatever is wrong with it shows when it is opened.
             Err(_) => Written { pid: None, name: name_of(path) },
@@ -128,7 +128,7 @@ fn holder(lock: &Path) -> String {
             Some(command) => format!("process {pid} ({command})"),
             None => format!("process {pid}"),
         },
-        (None, Some(pid)) if listed.is_some() => format!("process {pid} of another container or machine"),
+        (None, Some(pid)) if listed.is_some() => format!("process {pid} in another container or on another machine"),
         (None, Some(pid)) => format!("process {pid}"),
         (None, None) => "another process".to_owned(),
     }

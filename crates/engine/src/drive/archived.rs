@@ -126,7 +126,9 @@ impl Archived {
         self.errand = None;
         self.is_untidy |= outcome != Ok(true);
         let mut problems = self.archive.unread();
-        problems.extend(outcome.err().map(|error| VaultError(format!("outdated objects stay for now: {}", error.0))));
+        problems.extend(
+            outcome.err().map(|error| VaultError(format!("obsolete objects could not be cleaned up yet: {}", error.0))),
+        );
         problems
     }
 
@@ -206,7 +208,7 @@ impl Caller {
         };
         // A call that is not carried out drops its answer.
         let _ = self.calls.send(Box::new(call)).await;
-        answered.await.map_err(|_| VaultError("the replica is not complete".to_owned()))
+        answered.await.map_err(|_| VaultError("the replica does not have the complete state".to_owned()))
     }
 }
 

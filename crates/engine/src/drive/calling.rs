@@ -43,7 +43,9 @@ impl Webhooks {
                 let stored = (component.options.confirm == Confirm::Stored).then(|| storage.request_save(component));
                 self.0.get(component.epoch).spawn_blocking(move || match stored.map(SaveOutcome::blocking_recv) {
                     None | Some(Ok(Ok(()))) => (call.id, post(&call)),
-                    Some(Ok(Err(VaultError(reason)))) => (call.id, Err(format!("the state is not stored: {reason}"))),
+                    Some(Ok(Err(VaultError(reason)))) => {
+                        (call.id, Err(format!("the state could not be saved: {reason}")))
+                    }
                     Some(Err(_)) => (call.id, Err("the replica has stopped".to_owned())),
                 });
             }

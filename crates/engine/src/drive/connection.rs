@@ -151,7 +151,7 @@ impl Connection {
             };
             let link = match timeout(ATTACH_MAX, attach).await {
                 Ok(link) => link,
-                Err(_) => Err(BrokerError::Unreachable(format!("no answer within {} s", ATTACH_MAX.as_secs()))),
+                Err(_) => Err(BrokerError::Unreachable(format!("no response within {} s", ATTACH_MAX.as_secs()))),
             };
             Attempt { link, doubts_log }
         }));

@@ -221,7 +221,7 @@ impl Storage {
                 (Ok(Err(_)), Disclosure::Observation) => error("the replica has stopped"),
                 (Err(_), _) => match objects.and_then(|objects| objects.outage()) {
                     Some(VaultError(reason)) => error(&reason),
-                    None => error("the store did not answer in time"),
+                    None => error("the checkpoint store did not respond in time"),
                 },
             };
             drop(client.send(response));
@@ -255,7 +255,7 @@ impl Storage {
         // Goes on while the loop waits for something else.
         let storing = tokio::spawn(async move { answer(work.await) });
         self.saving = Some(Box::pin(async move {
-            let ending = |_| Err(VaultError("the process is ending".to_owned()));
+            let ending = |_| Err(VaultError("the process is shutting down".to_owned()));
             (version, storing.await.unwrap_or_else(ending))
         }));
         Ok(())
@@ -334,7 +334,7 @@ impl Storage {
         };
         let until = Instant::now() + patience;
         let Ok(saved) = timeout_at(until, self.save_to_the_end(component)).await else {
-            let timed_out = || VaultError(format!("{objects} cannot be written: no answer in time"));
+            let timed_out = || VaultError(format!("{objects} cannot be written: the request timed out"));
             let error = objects.outage().unwrap_or_else(timed_out);
             self.note_vault_error(&error);
             self.outcome = Some(Err(error));

@@ -27,7 +27,7 @@ async fn read(cluster: &Cluster) -> Vec<Vec<u8>> {
 async fn a_cluster_without_a_log_says_so() {
     let cluster = Cluster::new("log-none").await;
     let Err(BrokerError::Refused(reason)) = cluster.broker.read_log().await else { panic!("there is no log") };
-    assert!(reason.contains("no log"), "{reason}");
+    assert!(reason.contains("no broker log"), "{reason}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -36,7 +36,7 @@ async fn no_broker() {
     let free = TcpListener::bind("127.0.0.1:0").await.expect("a port is free").local_addr().expect("it has one");
     refused(at(format!("amqp://u:s3cret@{free}/")), |error| {
         let BrokerError::Unreachable(reason) = error else { panic!("{error}") };
-        assert!(reason.contains(&format!("nothing listens at {free}")), "{reason}");
+        assert!(reason.contains(&format!("nothing is listening at {free}")), "{reason}");
     })
     .await;
 }
@@ -91,7 +91,7 @@ async fn limits_that_are_reached_pass() {
 async fn tls_where_there_is_none() {
     refused(at(format!("amqps://guest:s3cret@localhost:{}/", port(&url()))), |error| {
         let BrokerError::Refused(reason) = error else { panic!("{error}") };
-        assert!(reason.contains("no TLS") && reason.contains("amqp://"), "{reason}");
+        assert!(reason.contains("cannot establish TLS") && reason.contains("amqp://"), "{reason}");
     })
     .await;
 }

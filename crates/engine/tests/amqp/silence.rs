@@ -110,7 +110,7 @@ async fn a_probe_finds_out_that_a_connection_is_dead() {
     assert!(b.rest().await.is_empty());
     b.link.probe().await;
     let error = b.broken().await;
-    assert!(matches!(&error, BrokerError::Unreachable(reason) if reason.contains("no sign of life")), "{error}");
+    assert!(matches!(&error, BrokerError::Unreachable(reason) if reason.contains("liveness check")), "{error}");
     // A second one changes nothing, and is not waited for.
     b.link.probe().await;
     assert_eq!(a.publish(one("b"), b"2").await, Verdict::Confirmed);

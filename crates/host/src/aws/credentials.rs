@@ -3,10 +3,9 @@
 use std::fmt;
 use std::path::PathBuf;
 
-const NONE: &str = "there are no AWS credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE to a \
-                    profile with a key pair in ~/.aws/credentials. Roles of containers and machines, single sign-on and \
-                    credential_process are not asked: eval \"$(aws configure export-credentials --format env)\" takes a \
-                    key pair from there";
+const NONE: &str = "no AWS credentials found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or set AWS_PROFILE to a profile with \
+     a key pair in ~/.aws/credentials. Container and instance roles, single sign-on and credential_process are not \
+     supported directly; export a key pair from them with eval \"$(aws configure export-credentials --format env)\"";
 
 /// A key pair of AWS.
 #[derive(Clone, PartialEq, Eq)]
@@ -57,14 +56,14 @@ impl Credentials {
         let content = match file.as_ref().map(std::fs::read_to_string) {
             Some(Ok(content)) => content,
             Some(Err(error)) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Err(format!("the file of shared credentials cannot be read: {error}"));
+                return Err(format!("cannot read the shared credentials file: {error}"));
             }
             Some(Err(_)) | None => String::new(),
         };
         match (Self::of_profile(&content, name)?, &profile) {
             (None, Some(name)) => Err(format!(
-                "AWS_PROFILE names {name}, which has no key pair in the file of shared credentials; for other kinds of \
-                 profiles: eval \"$(aws configure export-credentials --format env)\" and unset AWS_PROFILE"
+                "AWS_PROFILE names {name}, which has no key pair in the shared credentials file; for other kinds of \
+                 profile, run eval \"$(aws configure export-credentials --format env)\" and unset AWS_PROFILE"
             )),
             (found, _) => Ok(found),
         }
@@ -94,7 +93,7 @@ impl Credentials {
                 Ok(Some(Self { access_key_id, secret_access_key, session_token }))
             }
             (None, None) => Ok(None),
-            _ => Err(format!("the profile {profile} in the file of shared credentials has half a key pair")),
+            _ => Err(format!("the profile {profile} in the shared credentials file has an incomplete key pair")),
         }
     }
 }
@@ -134,7 +133,7 @@ mod tests {
         assert_eq!(with(&[&keys[..], &[("AWS_PROFILE", "other")]].concat()), with(&keys));
         assert_eq!(with(&[("AWS_PROFILE", "other")]), Ok(Some(pair("O", "o", Some("t")))));
         let error = |outcome: Result<Option<Credentials>, String>| outcome.expect_err("it is refused");
-        assert!(error(with(&[("AWS_PROFILE", "half")])).contains("half a key pair"));
+        assert!(error(with(&[("AWS_PROFILE", "half")])).contains("incomplete key pair"));
         assert!(error(with(&[("AWS_PROFILE", "none")])).contains("AWS_PROFILE names none"));
         assert!(error(with(&keys[..1])).contains("AWS_SECRET_ACCESS_KEY is not"));
         std::fs::remove_file(&file).expect("it was written");

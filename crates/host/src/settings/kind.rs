@@ -94,8 +94,8 @@ impl Kind {
         match self {
             Self::Name(max) => format!("must be 1 to {max} characters {letters}"),
             Self::Names(max) => format!("must be names of 1 to {max} characters {letters}, separated by commas"),
-            Self::Hosts => "must be names of machines, without ports, separated by commas".to_owned(),
-            Self::Authorities => "must be entries HOST or HOST:PORT, separated by commas".to_owned(),
+            Self::Hosts => "must be host names without ports, separated by commas".to_owned(),
+            Self::Authorities => "must be HOST or HOST:PORT entries, separated by commas".to_owned(),
             Self::Origins => {
                 "must be origins such as https://shop.example or http://10.0.0.5:3000, without a path, separated by \
                  commas; or * for all"

@@ -60,7 +60,8 @@ settings! {
             "A PEM file of additional certificate authorities for amqps://";
         BROKER_CA: "broker-ca", "PEM" [spin]
             Text(usize::MAX), Described("the bundled certificate authorities");
-            "The contents of such a PEM file. A Spin guest cannot read files";
+            "Additional certificate authorities for amqps://, as PEM text, because a Spin guest \
+             cannot read files";
         CLUSTER: "cluster", "NAME" [up node doctor purge lambda spin]
             Name(64), Is("local");
             "The cluster's name. Clusters with different names share nothing, even on one broker. \
@@ -101,31 +102,32 @@ settings! {
             "Where to serve HTTP. Port 0 picks a free port. Without `token-keys`, anyone who can \
              connect can read and write everything";
         ALLOW_ORIGIN: "allow-origin", "ORIGIN,…" [up node spin]
-            Origins, Described("pages on this machine");
-            on SPIN: List, Described("the same for requests to localhost; otherwise any page may send requests, but not read the responses");
+            Origins, Described("origins on this machine");
+            on SPIN: List, Described("the same for requests to localhost; otherwise any origin may send requests, but \
+                 not read the responses");
             "The origins from which browsers may send requests. Examples are \
              `https://shop.example`, `https://*.shop.example`, `http://10.0.0.5:*` and `*`. Others \
              get 403. Requests without an Origin header are not affected";
         ALLOW_HOST: "allow-host", "NAME,…" [up node spin]
-            Hosts, Described("localhost and addresses on loopback, otherwise any");
+            Hosts, Described("localhost and IP addresses when listening on loopback, otherwise any");
             on SPIN: List, Described("any");
             "Additional Host header values to accept, for example behind a proxy. On a local Spin, \
              set `localhost` to prevent DNS rebinding";
         CONNECTIONS: "connections", "N" [up node]
             Number(1, 65_536), Is("1024");
-            "The maximum number of open connections. Further ones wait";
+            "The maximum number of open connections. Additional connections wait";
         WATCHES: "watches", "N" [up node]
             Number(0, 65_536), Is("10000");
             "The maximum number of long polls and event streams, in addition to `connections`. \
-             Further ones get 503 too_many_waits";
+             Additional ones get 503 too_many_waits";
         BUFFER_MIB: "buffer-mib", "MIB" [up node]
             Number(4, 65_536), Is("128");
-            "The memory for large request bodies and responses of all clients. Beyond it, requests \
-             get 503 busy";
+            "The total memory for large request bodies and responses. When it is exhausted, \
+             requests get 503 busy";
         QUEUE: "queue" renamed "request-backlog", "N" [up node]
             Number(0, 65_536), Is("1024");
-            "How many requests may wait for a replica, or be in progress on a `node`. Further ones \
-             get 503 no_replica";
+            "How many requests may wait for a replica, or be in progress on a `node`. Additional \
+             requests get 503 no_replica";
         CONCURRENCY: "concurrency", "N" [up]
             Number(1, 1_000), Is("16");
             "How many requests each replica handles at a time. A Lambda function handles 1";
@@ -138,10 +140,10 @@ settings! {
              /healthz and /readyz then needs a token. Prefer the variable or the file, since flags \
              show in the process list";
         CLUSTER_KEYS: "cluster-keys", "KEY,…" [up node lambda spin]
-            Secret, Described("none: nothing is sealed");
-            "The keys that encrypt and authenticate frames and stored data. The first one seals, \
-             and all can open. `none` stands for unsealed data. Prefer the variable or the file, \
-             since flags show in the process list";
+            Secret, Described("none: nothing is encrypted");
+            "The keys that encrypt and authenticate frames and stored data. The first key \
+             encrypts, and every key can decrypt. The entry `none` stands for unencrypted data. \
+             Prefer the variable or the file, since flags show in the process list";
         TRIGGER_HOSTS: "trigger-hosts", "HOST[:PORT],…" [up node lambda spin]
             Authorities, Described("none: triggers make no calls");
             on LAMBDA: List, Described("none: triggers make no calls");
@@ -154,42 +156,44 @@ settings! {
     "Budgets" {
         AWAKE_SECONDS: "awake-seconds" alias "awake", "SECONDS" [up node]
             Seconds(0.1, 3_600.0), Described("60; longer above 100 replicas; 3 with --ephemeral");
-            "The length of an awake period. An ephemeral replica is frozen after it, or earlier \
-             when idle. Others need at least 1, and renew it halfway. A longer period saves \
-             announcements, but a killed replica is noticed later";
+            "The length of an awake period. An ephemeral replica is frozen when the period ends, \
+             or earlier when idle. Other replicas need at least 1 second, and renew the period \
+             halfway through. A longer period means fewer announcements, but a killed replica is \
+             detected later";
         FRAME_KIB: "frame-kib", "KIB" [up node lambda spin]
             Number(4, 1_024), Is("64");
-            "The size up to which a frame is filled. An interrupted repair loses at most one frame";
+            "The target size of a frame. An interrupted repair loses at most one frame";
         REPAIR_KIB: "repair-kib", "KIB" [up node lambda spin]
             Number(4, 16_384), Is("256");
-            "How much one repair request may transfer, at least one frame. More saves round trips, \
-             but wastes more if a replica is frozen during the repair";
+            "How much data one repair request may transfer, at least one frame. A larger value \
+             saves round trips, but wastes more if a replica is frozen during the repair";
         BURST_MS: "burst-ms", "MS" [up node lambda spin]
             Number(0, 1_000), Is("5");
-            "Writes within this time share a frame. Longer saves messages and delays \
-             confirmations. Unless it is set, native and Lambda replicas wait only while other \
-             writes are arriving, and native ones up to 20 ms with `confirm` local";
+            "The write batching window: writes within this time share a frame. A longer window \
+             saves messages but delays acknowledgements. If it is not set, native and Lambda \
+             replicas wait only while more writes are arriving, and native replicas wait up to 20 \
+             ms when `confirm` is local";
         COMBINE_ABOVE: "combine-above", "N" [up node lambda spin]
             Number(0, 1_000_000), Is("32");
             "Above this many awake replicas, a combiner merges and broadcasts the writes. That \
              takes 2N messages per round instead of N². 0 means always";
         COMBINE_MS: "combine-ms", "MS" [up node lambda spin]
             Number(1, 60_000), Is("100");
-            "How long the combiner collects writes. Longer saves messages and delays their \
-             visibility, but not their confirmation";
+            "How long the combiner collects writes before it broadcasts them. A longer time saves \
+             messages; it delays when other replicas see a write, but not its acknowledgement";
         STORE_MIB: "store-mib", "MIB" [up node doctor lambda spin]
             Number(1, 1_024), Is("64");
             "The store size at which writes are rejected with 507. Views and idempotency keys may \
-             each take as much again, and requests for very large keys briefly more. Allow a \
-             replica three times this much memory, or four times with views";
+             each use the same amount in addition, and requests for very large keys briefly use \
+             more. Allow a replica three times this much memory, or four times with views";
         IDEMPOTENCY_SECONDS: "idempotency-seconds", "SECONDS" [up node lambda spin]
             Number(60, 604_800), Is("86400");
-            "How long an idempotency key that a caller has chosen is kept. Use the same value in \
-             the whole cluster";
+            "How long caller-chosen idempotency keys are kept. Use the same value in the whole \
+             cluster";
         IDEMPOTENCY_MIB: "idempotency-mib", "MIB" [up node lambda spin]
-            Number(1, 1_024), Described("as much as `store-mib`");
-            "The memory for such keys, in addition to the store. Beyond it, writes with such a key \
-             get 507. Use the same value in the whole cluster";
+            Number(1, 1_024), Described("the same as `store-mib`");
+            "The memory for caller-chosen idempotency keys, in addition to the store. When it is \
+             exhausted, writes with such a key get 507. Use the same value in the whole cluster";
         INBOX_MIB: "inbox-mib", "MIB" [up node lambda spin]
             Number(1, 1_024), Is("16");
             "The size of a replica's inbox on the broker. A full inbox drops its oldest messages, \
@@ -203,8 +207,9 @@ settings! {
              longer bootstraps again. Use the same value in the whole cluster";
         HOLD_FOLDING: "hold-folding", "true|false" [up node lambda spin]
             Switch, Is("false");
-            "Suspend folding in the whole cluster while this replica is a member. This allows a \
-             rollback to a version without folding, but the state grows with each writer";
+            "Suspend folding (garbage collection of dead writers) in the whole cluster while this \
+             replica is a member. This allows a rollback to a version without folding, but the \
+             state grows with each writer";
         LOG: "log" renamed "broker-log", "true|false" [up node doctor lambda spin]
             Switch, Is("false");
             "Keep a log of all writes on the broker, which restores the database after every \
@@ -212,9 +217,9 @@ settings! {
         LOG_MIB: "log-mib" renamed "broker-log-mib", "MIB" [up node doctor lambda spin]
             Number(16, 1_048_576), Described("eight times `store-mib`, at least 512");
             on SPIN: Number(0, 1_048_576), Described("eight times `store-mib`, at least 512");
-            "The size of the broker log, which this turns on. Choose at least eight times \
-             `store-mib`, since a snapshot is written whenever a quarter of the log is new. On \
-             Spin, 0 counts as unset";
+            "The size of the broker log. Setting it also enables the log. Choose at least eight \
+             times `store-mib`, since a snapshot is written each time new writes fill a quarter of \
+             the log. On Spin, 0 counts as unset";
         DATA: "data", "DIRECTORY|URL" [up node lambda]
             Path, Described("none: data is only in memory, and in the broker log if there is one");
             "Where state is saved, and loaded from at startup. A directory belongs to one process; \
@@ -228,8 +233,9 @@ settings! {
              shutdown";
         KEEP: "keep" renamed "freeze-on-exit", "true|false" [node]
             Switch, Is("false");
-            "Stay a member at shutdown. Within the retention, the replica can restart under its \
-             `name` and read its inbox. Without `data` it bootstraps from its peers";
+            "Remain a cluster member after shutdown. Within the `retention` period, the replica \
+             can restart under the same `name` and read its inbox. Without `data` it bootstraps \
+             from its peers";
     }
 
     "Logging" {
@@ -247,8 +253,8 @@ settings! {
         EPHEMERAL: "ephemeral", "true|false" [up]
             Switch, Is("false");
             "Emulate a serverless platform. Replicas are frozen between requests, reclaimed when \
-             idle and killed at random. A keeper starts and wakes replicas, so that each region \
-             keeps its number";
+             idle and killed at random. A keeper starts and wakes replicas to maintain the replica \
+             count of each region";
         IDLE needs EPHEMERAL: "idle", "SECONDS" [up]
             Seconds(0.1, 86_400.0), Is("8");
             "How long a replica may stay frozen before it is reclaimed";
@@ -258,13 +264,13 @@ settings! {
              that, but the last complete replica lives until another is complete";
         RENEW needs EPHEMERAL: "renew", "SECONDS" [up]
             Seconds(1.0, 86_400.0), Is("15");
-            "The age from which the keeper stops waking a replica";
+            "The age at which the keeper stops waking a replica";
         WAKE_WITHIN needs EPHEMERAL: "wake-within", "SECONDS" [up]
             Seconds(0.1, 86_400.0), Described("half of --idle");
-            "About how often the keeper wakes each frozen replica";
+            "The approximate interval at which the keeper wakes each frozen replica";
         MAX_REPLICAS needs EPHEMERAL: "max-replicas", "N" [up]
             Number(1, 20_000), Described("twice --replicas");
-            "The maximum number of replicas while all are busy";
+            "The maximum number of replicas to scale up to when all are busy";
         SEED needs EPHEMERAL: "seed", "NUMBER" [up]
             Number(0, u64::MAX), Described("a random one, which is printed");
             "The seed for the times at which replicas are killed";
@@ -282,15 +288,15 @@ settings! {
         LINGER: "linger", "TIME" [lambda]
             Text(64), Is("quiet");
             "How long the replica stays awake after a response: 0 to 900 seconds, or \
-             `quiet:SECONDS` for until it has been idle that long (0.05 to 60). `quiet` means \
-             `quiet:0.25`. The variable LINGER works too";
+             `quiet:SECONDS` to stay awake until it has been idle that long (0.05 to 60). `quiet` \
+             means `quiet:0.25`. The variable LINGER works too";
         COMPONENT_DIR: "component-dir", "DIRECTORY" [lambda]
             Path, Described("the directory of `bootstrap`");
-            "Where replica.cwasm and replica.sha256 are";
+            "The directory that contains replica.cwasm and replica.sha256";
         IDLE_MS: "idle-ms", "MS" [spin]
             Number(50, 3_600_000), Is("800");
-            "After how long without a request the replica shuts down. Keep it below Spin's idle \
-             timeout, which is 1 s by default";
+            "How long the replica waits without a request before it shuts down. Keep it below \
+             Spin's idle timeout, which is 1 s by default";
         BROKER_ADDRESS: "broker-address", "ADDRESS" [spin]
             Text(usize::MAX), Is("127.0.0.1:5672");
             "Where Spin lets the guest connect: IP:PORT, NETWORK:PORT (10.0.0.0/8:5672) or \
@@ -302,12 +308,12 @@ settings! {
              allowed_outbound_hosts in spin.toml";
         AWS_ACCESS_KEY_ID: "aws-access-key-id", "ID" [spin]
             Text(usize::MAX), Described("none");
-            "The AWS key with which triggers invoke Lambda functions";
+            "The AWS access key ID that triggers use to invoke Lambda functions";
         AWS_SECRET_ACCESS_KEY: "aws-secret-access-key", "KEY" [spin]
             Secret, Described("none");
-            "The secret of that AWS key";
+            "The secret access key for `aws-access-key-id`";
         AWS_SESSION_TOKEN: "aws-session-token", "TOKEN" [spin]
             Secret, Described("none");
-            "The session token of a temporary AWS key";
+            "The AWS session token, for temporary credentials";
     }
 }

@@ -32,13 +32,13 @@ impl Answers {
 
 /// Writes the metrics of the whole process.
 pub fn write_process(page: &mut Exposition, answers: &Answers) {
-    page.family("dayfly_requests_total", Type::Counter, "Requests that were answered, by the class of their status.");
+    page.family("dayfly_requests_total", Type::Counter, "HTTP responses, by status class.");
     for (class, count) in CLASSES.iter().zip(&answers.0) {
         page.sample("dayfly_requests_total", &[("status", class)], count.load(Ordering::Relaxed) as f64);
     }
     if let Some(bytes) = resident_bytes() {
         let name = "dayfly_process_resident_memory_bytes";
-        page.family(name, Type::Gauge, "Memory of the process that is resident, all replicas in it together.");
+        page.family(name, Type::Gauge, "Resident memory of the process, including all of its replicas.");
         page.sample(name, &[], bytes as f64);
     }
 }

@@ -137,93 +137,94 @@ macro_rules! families {
 
 const FAMILIES: &[Family] = families! {
     "dayfly_complete" Sum, seen => f64::from(seen.report.complete);
-        "Whether the replica holds the whole database (1) or is still being filled (0).";
+        "Whether the replica holds the whole database (1) or is still bootstrapping (0).";
     "dayfly_connected" Sum, seen => f64::from(seen.report.connected);
-        "Whether the replica is linked to its broker (1) or not (0); one that is frozen is not.";
+        "Whether the replica is connected to its broker (1) or not (0). A frozen replica is not connected.";
     "dayfly_blocked" Sum, seen => f64::from(seen.report.blocked.is_some());
-        "Whether the broker takes no messages from the replica (1): it is short of memory or disk, or a queue rejects them.";
+        "Whether the broker is blocking the replica's messages (1), because it is low on memory or disk or a queue \
+         rejects them.";
     "dayfly_entries" Greatest, seen => seen.status.as_ref()?.entries as f64;
         "Live entries in the store.";
     "dayfly_keys" Greatest, seen => seen.status.as_ref()?.keys as f64;
         "Keys in the store.";
     "dayfly_writers" Greatest, seen => seen.status.as_ref()?.writers as f64;
-        "Writers that the context names.";
+        "Writers in the causal context.";
     "dayfly_folded_writers" Greatest, seen => seen.folding()?.folded as f64;
-        "Writers that the cluster has folded and forgotten so far.";
+        "Dead writers that the cluster has folded (garbage collected) so far.";
     "dayfly_folded_until_seconds" Greatest, seen => seen.folding()?.until as f64 / 1_000.0;
-        "Writers made before this time, in seconds since 1970, are summed up; 0: none.";
+        "Unix time before which writers have been folded, or 0 if none have.";
     "dayfly_rescued_entries_total" Sum, seen => seen.folding()?.rescued as f64;
-        "Entries that the replica wrote again, since their writers were folded while it was cut off.";
+        "Entries that the replica rewrote because their writers were folded while it was disconnected.";
     "dayfly_inherited_writers_total" Sum, seen => seen.folding()?.inherited as f64;
         "Writer ids that the replica took over from replicas that left.";
     "dayfly_store_bytes" Sum, seen => seen.status.as_ref()?.store_bytes as f64;
-        "Memory that the state takes, estimated from counts.";
+        "Estimated memory used by the state.";
     "dayfly_store_limit_bytes" Sum, seen => seen.status.as_ref()?.usage?.limit as f64;
-        "The size of data, sequenced keys and writer metadata together at which writes are rejected.";
+        "The combined size of data, automatic idempotency keys and writer metadata at which writes are rejected.";
     "dayfly_data_bytes" Sum, seen => seen.status.as_ref()?.usage?.data as f64;
-        "Memory that keys take, with their values and TTLs.";
+        "Memory used by keys, including their values and TTLs.";
     "dayfly_writer_bytes" Sum, seen => seen.status.as_ref()?.usage?.writers as f64;
-        "Memory that writer metadata takes.";
+        "Memory used by writer metadata.";
     "dayfly_sequenced_key_bytes" Sum, seen => seen.status.as_ref()?.usage?.sequenced_keys as f64;
-        "Memory that the automatic idempotency keys of client libraries take.";
+        "Memory used by the automatic idempotency keys of client libraries.";
     "dayfly_caller_key_bytes" Sum, seen => seen.status.as_ref()?.usage?.caller_keys as f64;
-        "Memory that the idempotency keys chosen by callers take.";
+        "Memory used by caller-chosen idempotency keys.";
     "dayfly_caller_key_limit_bytes" Sum, seen => seen.status.as_ref()?.usage?.caller_keys_limit as f64;
-        "The budget for the idempotency keys chosen by callers.";
+        "The memory budget for caller-chosen idempotency keys.";
     "dayfly_views" Greatest, seen => seen.status.as_ref()?.views?.count as f64;
         "Views that are defined.";
     "dayfly_view_bytes" Sum, seen => seen.status.as_ref()?.views?.bytes as f64;
-        "Memory that the results of views take, estimated from counts.";
+        "Estimated memory used by view results.";
     "dayfly_views_filling" Greatest, seen => seen.status.as_ref()?.views?.filling as f64;
         "Views that have not caught up with their sources yet.";
     "dayfly_triggers_waiting" Greatest, seen => seen.status.as_ref()?.triggers?.waiting as f64;
-        "Triggers whose bound is not reached.";
+        "Triggers whose threshold has not been reached.";
     "dayfly_triggers_due" Greatest, seen => seen.status.as_ref()?.triggers?.due as f64;
-        "Triggers whose bound is reached, and which are not done.";
+        "Triggers that have reached their threshold but have not completed.";
     "dayfly_triggers_fired_total" Sum, seen => seen.status.as_ref()?.triggers?.fired as f64;
-        "Triggers that the replica has carried out.";
+        "Triggers that the replica has executed.";
     "dayfly_triggers_failed_total" Sum, seen => seen.status.as_ref()?.triggers?.failed as f64;
-        "Attempts of the replica to carry out a trigger that failed.";
+        "Failed attempts by the replica to execute a trigger.";
     "dayfly_leases_open" Sum, seen => seen.status.as_ref()?.leases?.open as f64;
-        "Decrements of bounded counters that wait for their leases.";
+        "Bounded counter decrements that are waiting for a counter lease.";
     "dayfly_leases_granted_total" Sum, seen => seen.status.as_ref()?.leases?.granted as f64;
-        "Leases that ended in a decrement.";
+        "Counter leases that resulted in a decrement.";
     "dayfly_leases_refused_total" Sum, seen => seen.status.as_ref()?.leases?.refused as f64;
-        "Decrements that were refused, for want of stock or of a lease.";
+        "Decrements rejected because the counter was too low or no counter lease was available.";
     "dayfly_unsettled_frames" Sum, seen => seen.report.unsettled as f64;
-        "Frames that the broker has neither confirmed nor refused yet.";
+        "Frames that the broker has neither confirmed nor rejected yet.";
     "dayfly_unsettled_writes" Sum, seen => seen.status.as_ref()?.unsettled as f64;
         "Writes that the broker has not confirmed yet.";
     "dayfly_inbox_backlog" Sum, seen => seen.traffic.backlog as f64;
-        "Messages that waited in the inbox when the replica was last linked to it.";
+        "Messages waiting in the inbox when the replica last connected to it.";
     "dayfly_repair_sessions" Sum, seen => seen.status.as_ref()?.repair.sessions as f64;
-        "Repairs under way, asked for by the replica.";
+        "Repair (anti-entropy) sessions in progress that this replica started.";
     "dayfly_repair_pending_ranges" Sum, seen => seen.status.as_ref()?.repair.pending_ranges as f64;
-        "Ranges of the state that the replica is still to ask for.";
+        "Ranges of the state that the replica has yet to request.";
     "dayfly_repair_received_bytes_total" Sum, seen => seen.status.as_ref()?.repair.received_bytes as f64;
-        "Bytes that answers to repair requests brought in this incarnation.";
+        "Bytes received in repair responses in this incarnation.";
     "dayfly_repair_requests_asked_total" Sum, seen => seen.status.as_ref()?.repair.asked as f64;
         "Repair requests that the replica has sent in this incarnation.";
     "dayfly_repair_requests_answered_total" Sum, seen => seen.status.as_ref()?.repair.answered as f64;
-        "Repair requests that the replica has answered in this incarnation.";
+        "Repair requests that the replica has served in this incarnation.";
     "dayfly_returned_publishes_total" Sum, seen => seen.traffic.unroutable as f64;
-        "Frames that the broker returned because nobody would get them.";
+        "Frames that the broker returned as unroutable.";
     "dayfly_failed_publishes_total" Sum, seen => seen.traffic.failed as f64;
-        "Frames that the broker refused, or of which a broken link leaves it open whether they arrived.";
+        "Frames that the broker rejected, or whose delivery is unknown because the connection was lost.";
     "dayfly_redelivered_total" Sum, seen => seen.traffic.received.redelivered as f64;
         "Messages that may have been delivered before.";
     "dayfly_reconnections_total" Sum, seen => seen.traffic.reconnections as f64;
-        "How often a link to the broker that broke was replaced.";
+        "Reconnections to the broker after a lost connection.";
     "dayfly_freeze_gaps_total" Sum, seen => seen.report.freeze_gaps as f64;
-        "How often the process was found to have stood still while the replica was awake.";
+        "Process pauses detected while the replica was awake.";
     "dayfly_freeze_gap_longest_seconds" Greatest, seen => seen.report.freeze_gap_ms_max as f64 / 1_000.0;
-        "For how long at most it stood still.";
+        "The longest process pause detected while the replica was awake.";
     "dayfly_vault_errors_total" Sum, seen => seen.report.vault_errors as f64;
-        "How often stored state could not be read or written, or gave a part that is broken.";
+        "Failed reads and writes of stored state, including corrupt checkpoint parts.";
     "dayfly_unstored" Sum, seen => f64::from(matches!(seen.report.stored, Some(Err(_))));
-        "Whether the last attempt to store the replica's state failed (1) or not (0); without --data 0.";
+        "Whether the last attempt to save the replica's state failed (1) or not (0). Always 0 without --data.";
     "dayfly_clocks_off" Greatest, seen => seen.status.as_ref()?.clocks_off.len() as f64;
-        "Other replicas whose clocks differ from this one's by more than is allowed for, as far as it has seen.";
+        "Other replicas whose observed clock skew from this replica exceeds the tolerance.";
     "dayfly_wakes_total" Sum, seen => seen.report.wakes as f64;
         "Awake periods that the replica has begun.";
 };
@@ -266,8 +267,8 @@ pub fn write(page: &mut Exposition, replicas: &[Observed]) {
             }
         }
     }
-    let help =
-        "Whether folding waits (1) or not (0), by the reason: member, clock, repair, broker, agreement, stored_state.";
+    let help = "Whether folding is blocked (1) or not (0), by reason: member, clock, repair, broker, agreement, \
+         stored_state.";
     page.family("dayfly_folding_waits", Type::Gauge, help);
     for (labels, group) in groups.iter().filter(|(_, group)| group.iter().any(|seen| seen.folding().is_some())) {
         for reason in FOLDING_WAITS {
@@ -278,8 +279,10 @@ pub fn write(page: &mut Exposition, replicas: &[Observed]) {
     }
     type Amount = fn(&Volume) -> u64;
     let amounts: [(&str, &str, Amount); 2] = [
-        ("dayfly_frames_total", "Frames handed to the broker and delivered by it.", |volume| volume.frames),
-        ("dayfly_frame_bytes_total", "Bytes of their bodies.", |volume| volume.bytes),
+        ("dayfly_frames_total", "Frames sent to and received from the broker.", |volume| volume.frames),
+        ("dayfly_frame_bytes_total", "Body bytes of the frames sent to and received from the broker.", |volume| {
+            volume.bytes
+        }),
     ];
     for (name, help, amount) in amounts {
         page.family(name, Type::Counter, help);
@@ -294,7 +297,7 @@ pub fn write(page: &mut Exposition, replicas: &[Observed]) {
             }
         }
     }
-    page.family("dayfly_dropped_frames_total", Type::Counter, "Frames that were dropped on receipt, by the reason.");
+    page.family("dayfly_dropped_frames_total", Type::Counter, "Frames dropped on receipt, by reason.");
     for (labels, group) in &groups {
         let mut sums: BTreeMap<&str, u64> = BTreeMap::new();
         for (reason, number) in group.iter().filter_map(|seen| seen.status.as_ref()).flat_map(|seen| &seen.dropped) {
@@ -305,7 +308,7 @@ pub fn write(page: &mut Exposition, replicas: &[Observed]) {
         }
     }
     let name = "dayfly_confirm_seconds";
-    page.family(name, Type::Histogram, "Time from handing a frame to the broker to its confirmation.");
+    page.family(name, Type::Histogram, "Time from publishing a frame until the broker confirms it.");
     for (labels, group) in &groups {
         let mut counts = [0; Latency::BOUNDS_MS.len() + 1];
         for seen in *group {

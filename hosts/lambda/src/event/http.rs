@@ -52,8 +52,8 @@ struct Http {
 
 pub(super) fn read(event: Value) -> Result<Request, String> {
     let payload: Payload =
-        serde_json::from_value(event).map_err(|error| format!("a request of HTTP is broken: {error}"))?;
-    let missing = |name: &str| format!("a request of HTTP has no `{name}`");
+        serde_json::from_value(event).map_err(|error| format!("malformed HTTP request event: {error}"))?;
+    let missing = |name: &str| format!("the HTTP request event has no `{name}`");
     let context = payload.request_context.unwrap_or_default();
     let is_function_url = context.domain_name.is_some_and(|name| name.contains(FUNCTION_URL));
     let is_decoded = payload.version.is_some() && !is_function_url;
@@ -78,7 +78,7 @@ pub(super) fn read(event: Value) -> Result<Request, String> {
         headers.into_iter().flat_map(|(name, values)| values.into_iter().map(move |value| (name.clone(), value)));
     let body = payload.body.unwrap_or_default();
     let body = match payload.is_base64_encoded {
-        true => STANDARD.decode(body).map_err(|error| format!("the body is not in base64: {error}"))?,
+        true => STANDARD.decode(body).map_err(|error| format!("the body is not valid base64: {error}"))?,
         false => body.into_bytes(),
     };
     let path = encoded(below_root(&path, context.stage.as_deref()), is_decoded);

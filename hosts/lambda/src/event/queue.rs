@@ -23,8 +23,7 @@ struct Message {
 /// Reads the bodies. A message that is not in base64 is counted and left out: the event source would send it again and
 /// again.
 pub(super) fn read(event: Value) -> Result<Messages, String> {
-    let queues: Queues =
-        serde_json::from_value(event).map_err(|error| format!("the messages of a queue are broken: {error}"))?;
+    let queues: Queues = serde_json::from_value(event).map_err(|error| format!("malformed queue event: {error}"))?;
     let mut messages = Messages { bodies: Vec::new(), broken: 0 };
     for message in queues.by_queue.into_values().flatten() {
         match STANDARD.decode(message.data) {

@@ -242,7 +242,7 @@ fn the_end_takes_as_long_as_storing_does() {
     let folder = Folder::new("slow");
     let (mut cluster, hanging) = Hanging::new(&folder);
     cluster.signal("INT");
-    cluster.await_said("to store what they hold");
+    cluster.await_said("to save state");
     thread::sleep(Duration::from_secs(3));
     assert!(cluster.child.try_wait().expect("it is ours").is_none(), "it ended: {}", cluster.said());
     hanging.end();
@@ -256,11 +256,11 @@ fn a_second_signal_says_what_it_gives_up() {
     let folder = Folder::new("given-up");
     let (mut cluster, _) = Hanging::new(&folder);
     cluster.signal("INT");
-    cluster.await_said("to store what they hold");
+    cluster.await_said("to save state");
     cluster.signal("INT");
     assert_eq!(cluster.ended().code(), Some(130));
     let said = cluster.await_said("given up");
-    assert!(said.contains("not stored"), "{said}");
+    assert!(said.contains("not saved"), "{said}");
 }
 
 #[test]

@@ -200,7 +200,7 @@ fn while_nothing_can_be_stored_it_is_not_ready_and_says_why() {
     let log = io::read_to_string(log).expect("it is text");
     let told = |text: &str| log.lines().filter(|line| line.contains(text)).count();
     // Once for all three.
-    assert_eq!((told("File too large"), told("state is stored again")), (1, 1), "{log}");
+    assert_eq!((told("File too large"), told("state is being saved again")), (1, 1), "{log}");
 }
 
 /// Whether a write over a connection of its own was answered with 200, at a server that may be ending.

@@ -43,7 +43,7 @@ impl IntoResponse for Answer {
         *response.status_mut() = StatusCode::from_u16(self.status).map_err(|error| internal(error.to_string()))?;
         for (name, value) in self.headers {
             let name: spin_sdk::http::HeaderName =
-                name.parse().map_err(|_| internal(format!("{name:?} is no name of a header")))?;
+                name.parse().map_err(|_| internal(format!("{name:?} is not a valid header name")))?;
             let value = HeaderValue::from_str(&value).map_err(|error| internal(error.to_string()))?;
             response.headers_mut().append(name, value);
         }
@@ -54,7 +54,7 @@ impl IntoResponse for Answer {
 /// The answer to a request that has applied nothing. The reason is logged.
 pub fn no_replica(reason: &str) -> Answer {
     tell(reason);
-    let text = format!("{reason}; nothing was applied: send it again");
+    let text = format!("{reason}; nothing was applied: retry the request");
     refusal(503, "no_replica", &text).with("retry-after", "1")
 }
 

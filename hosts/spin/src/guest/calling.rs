@@ -61,9 +61,9 @@ async fn make(calling: Calling, wakes: u64, call: Call) {
         Ok(()) => within(CALL_MS, post(call, &replica.settings)).await,
         Err(reason) => Some(Err(reason)),
     };
-    let outcome = outcome.unwrap_or_else(|| Err(format!("no answer within {} s", CALL_MS / 1_000)));
+    let outcome = outcome.unwrap_or_else(|| Err(format!("no response within {} s", CALL_MS / 1_000)));
     if let Err(reason) = &outcome {
-        tell(&format!("call of a trigger: {reason}"));
+        tell(&format!("trigger call failed: {reason}"));
     }
     // Once the replica has left, the call is one of a former incarnation.
     let is_wanted = Some(host.state.borrow()).is_some_and(|it| it.driver.is_awake() && it.driver.wakes() == wakes);
@@ -92,11 +92,14 @@ async fn post(call: Call, settings: &Settings) -> Result<Reply, String> {
     let request = request.body(FullBody::new(Bytes::from(call.body))).map_err(|_| MALFORMED)?;
     let response = send(request).await.map_err(|error| match error {
         ErrorCode::HttpRequestDenied => {
-            format!("Spin does not allow {host}: name it in the variable trigger_address, or in allowed_outbound_hosts")
+            format!(
+                "Spin does not allow requests to {host}: add it to the variable trigger_address, or to \
+                 allowed_outbound_hosts"
+            )
         }
         // Its text may quote the request.
-        ErrorCode::InternalError(_) => format!("no answer from {host}: an internal error of Spin's client"),
-        error => format!("no answer from {host}: {error:?}"),
+        ErrorCode::InternalError(_) => format!("no response from {host}: internal error in Spin's HTTP client"),
+        error => format!("no response from {host}: {error:?}"),
     })?;
     let location = response.headers().get("location").and_then(|location| location.to_str().ok());
     Ok(Reply { status: response.status().as_u16(), location: location.map(str::to_owned) })
@@ -104,7 +107,7 @@ async fn post(call: Call, settings: &Settings) -> Result<Reply, String> {
 
 fn key_pair(settings: &Settings) -> Result<KeyPair<'_>, &'static str> {
     let (Some(access_key_id), Some(secret)) = (&settings.aws_access_key_id, &settings.aws_secret_access_key) else {
-        return Err("there are no AWS credentials: set the variables aws_access_key_id and aws_secret_access_key");
+        return Err("no AWS credentials found: set the variables aws_access_key_id and aws_secret_access_key");
     };
     let session_token = settings.aws_session_token.as_ref().map(Secret::expose);
     Ok(KeyPair { access_key_id, secret_access_key: secret.expose(), session_token })

@@ -157,7 +157,7 @@ impl Host {
     async fn retire(self: &Rc<Self>) {
         let unsent = self.state.borrow().driver.unsent_writes();
         if unsent > 0 {
-            tell(&format!("{unsent} writes are not sent, but stored: {}", self.unconfirmed()));
+            tell(&format!("{unsent} writes are saved but not sent: {}", self.unconfirmed()));
         }
         if let Some(link) = &mut self.state.borrow_mut().link {
             link.session.delete_inbox();

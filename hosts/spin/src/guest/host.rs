@@ -166,7 +166,7 @@ impl Host {
             return refused;
         }
         let Some((response, write)) = self.invoke(request).await else {
-            return no_replica("the replica gave the request up while it waited for a lease");
+            return no_replica("the replica abandoned the request while waiting for a counter lease");
         };
         let Some(disclosure) = Disclosure::of(&request.method, &request.path, response.status) else {
             return response.into();

@@ -138,7 +138,7 @@ impl Host {
     fn take_in(&self, loaded: Loaded) {
         let replica = self.replica();
         for key in &loaded.broken {
-            tell(&format!("what is stored under {key} is broken, and was passed over"));
+            tell(&format!("skipped the stored value {key}, which is corrupt"));
         }
         self.load_chunks(&loaded.parts);
         // A running replica may already have changes that no checkpoint contains.
@@ -165,7 +165,7 @@ impl Host {
                 Ok(effects) => self.take(effects),
                 Err(reason) => {
                     self.replica().shelf.leave(key);
-                    tell(&format!("a part of what is stored under {key} was passed over: {reason}"));
+                    tell(&format!("skipped part of the stored value {key}: {reason}"));
                 }
             }
         }

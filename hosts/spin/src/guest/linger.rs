@@ -44,9 +44,8 @@ fn period_ms(request: &api::Request) -> Result<u64, Answer> {
         ("GET", serde_json::json!({ "seconds": seconds.and_then(|it| it.parse::<u64>().ok()) }))
     };
     if request.method != method {
-        return Err(
-            refusal(405, "method_not_allowed", &format!("{} takes {method}", request.path)).with("allow", method)
-        );
+        return Err(refusal(405, "method_not_allowed", &format!("{} only accepts {method}", request.path))
+            .with("allow", method));
     }
     let accepts_stream =
         request.headers.iter().any(|(name, value)| name == "accept" && value.contains(wake::STREAM_TYPE));

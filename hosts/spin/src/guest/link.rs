@@ -128,9 +128,9 @@ impl Host {
         let was_blocked = std::mem::replace(&mut state.is_blocked, reason.is_some());
         match reason {
             Some(reason) if !was_blocked => {
-                tell(&format!("the broker takes no messages, so it confirms no write: {reason}"));
+                tell(&format!("the broker is not accepting messages, so writes cannot be confirmed: {reason}"));
             }
-            None if was_blocked => tell("the broker takes messages again"),
+            None if was_blocked => tell("the broker is accepting messages again"),
             Some(_) | None => {}
         }
     }
@@ -182,7 +182,7 @@ impl State {
             Some(SessionEvent::Broken(text)) => Some(Refusal::Unreachable(text)),
             Some(SessionEvent::Refused(text)) => Some(Refusal::Refused(text)),
             Some(SessionEvent::TakenOver) => {
-                Some(Refusal::Refused("another replica of the same name took the inbox".to_owned()))
+                Some(Refusal::Refused("another replica with the same name took over the inbox".to_owned()))
             }
         };
         self.forget_link();

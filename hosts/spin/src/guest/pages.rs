@@ -17,11 +17,12 @@ pub fn admit(settings: &Settings, method: &Method, uri: &Uri, headers: &HeaderMa
     let origin = headers.get("origin").map(|origin| String::from_utf8_lossy(origin.as_bytes()).into_owned());
     strangers.admit(asked, origin.as_deref()).map_err(|stranger| match stranger {
         Stranger::Origin(origin) => {
-            let text = format!("pages of {origin} may not ask here; the variable allow_origin permits it");
+            let text =
+                format!("requests from the origin {origin} are not allowed; add it to the variable allow_origin");
             refusal(403, "foreign_origin", &text)
         }
         Stranger::Host(host) => {
-            let text = format!("this application is not known as {host}; the variable allow_host permits that name");
+            let text = format!("the Host header {host} is not allowed; add it to the variable allow_host");
             refusal(403, "foreign_host", &text)
         }
     })?;

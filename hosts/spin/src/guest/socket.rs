@@ -24,7 +24,7 @@ pub struct Reader {
 /// # Errors
 /// Names what would help.
 pub async fn connect(to: &Address) -> Result<(Reader, StreamWriter<u8>), Refusal> {
-    let mut failed = Refusal::Unreachable(format!("the broker's name {} has no address", to.host));
+    let mut failed = Refusal::Unreachable(format!("the broker's host name {} resolves to no address", to.host));
     for address in addresses(&to.host).await? {
         match connect_to(address, to.port).await {
             Ok(connected) => return Ok(connected),
@@ -75,7 +75,7 @@ async fn addresses(host: &str) -> Result<Vec<IpAddr>, Refusal> {
         return Ok(vec![address]);
     }
     let found = resolve_addresses(host.to_owned()).await;
-    let unknown = |error| Refusal::Unreachable(format!("the broker's name {host} cannot be resolved ({error:?})"));
+    let unknown = |error| Refusal::Unreachable(format!("the broker's host name {host} cannot be resolved ({error:?})"));
     let found = found.map_err(unknown)?;
     let address = |address| match address {
         IpAddress::Ipv4((a, b, c, d)) => IpAddr::from([a, b, c, d]),

@@ -51,7 +51,7 @@ impl Tls {
         if let Some(pem) = authorities {
             let certificates = CertificateDer::pem_slice_iter(pem.trim_start_matches('\u{feff}').as_bytes());
             if roots.add_parsable_certificates(certificates.map_while(Result::ok)).0 == 0 {
-                return Err("the variable broker_ca holds no certificate in PEM".to_owned());
+                return Err("the variable broker_ca contains no PEM certificate".to_owned());
             }
         }
         let config = ClientConfig::builder_with_details(Arc::new(rustls_rustcrypto::provider()), Arc::new(WasiClock));
@@ -98,5 +98,8 @@ impl Tls {
 }
 
 fn failed(error: impl Display) -> String {
-    format!("TLS with the broker failed: {error}; the variable broker_ca takes the certificate of a private authority")
+    format!(
+        "TLS with the broker failed: {error}; if it uses a private certificate authority, put that authority's \
+         certificate in the variable broker_ca"
+    )
 }

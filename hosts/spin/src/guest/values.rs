@@ -17,13 +17,13 @@ impl SpinValues {
     /// # Errors
     /// The application has none, for people.
     pub async fn open() -> Result<Self, String> {
-        let advice = |error| format!("{error}; spin.toml has to grant it: key_value_stores = [\"{LABEL}\"]");
+        let advice = |error| format!("{error}; grant access in spin.toml: key_value_stores = [\"{LABEL}\"]");
         Store::open(LABEL).await.map(Self).map_err(|error| advice(told(error)))
     }
 }
 
 fn told(error: spin_sdk::key_value::Error) -> String {
-    format!("the key-value store {LABEL} fails: {error:?}")
+    format!("the key-value store {LABEL} failed: {error:?}")
 }
 
 impl Values for SpinValues {
