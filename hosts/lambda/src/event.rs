@@ -24,8 +24,9 @@ pub struct Messages {
 }
 
 const ACCEPTED: &str = concat!(
-    r#"supported events are requests from a function URL or API Gateway (HTTP API with payload 1.0 or 2.0, REST API with "#,
-    r#"proxy integration), {"wake":{"seconds":30}}, and messages from a RabbitMQ event source ("rmqMessagesByQueue")"#
+    r#"supported events are requests from a function URL or API Gateway (HTTP API with payload 1.0 or 2.0, "#,
+    r#"REST API with proxy integration), {"wake":{"seconds":30}}, and messages from a RabbitMQ event source "#,
+    r#"("rmqMessagesByQueue")"#
 );
 
 impl Invocation {

@@ -6,7 +6,8 @@ use super::Address;
 
 /// What this host calls its settings.
 pub const HINTS: Hints = Hints {
-    other_settings: "set the variables `retention`, `inbox_mib` and `log_mib` to the values that the cluster's other replicas use",
+    other_settings: "set the variables `retention`, `inbox_mib` and `log_mib` to the values that \
+                     the cluster's other replicas use",
     credentials: "check the user and password in the variable `broker`",
     vhost: "check the path of the URL in the variable `broker`",
     perhaps_tls: "put a proxy beside it that ends TLS, as stunnel does: TLS is not available inside Spin",

@@ -3,7 +3,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
-const NONE: &str = "no AWS credentials found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or set AWS_PROFILE to a profile with \
+const NONE: &str = "no AWS credentials found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
+                    set AWS_PROFILE to a profile with \
      a key pair in ~/.aws/credentials. Container and instance roles, single sign-on and credential_process are not \
      supported directly; export a key pair from them with eval \"$(aws configure export-credentials --format env)\"";
 
