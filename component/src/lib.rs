@@ -208,7 +208,7 @@ impl folding::Guest for Component {
 impl idempotency::Guest for Component {
     fn set_limits(window_ms: u64, budget_bytes: Option<u64>) -> Result<(), String> {
         if REPLICA.with_borrow(Option::is_some) {
-            return Err("the limits of idempotency keys must be set before the replica starts".to_owned());
+            return Err("idempotency key limits must be set before the replica starts".to_owned());
         }
         let limits = KeyLimits { window_ms, budget_bytes }.check().map_err(|error| error.to_string())?;
         KEY_LIMITS.set(Some(limits));

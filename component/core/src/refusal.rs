@@ -172,50 +172,76 @@ impl Refusal {
             | Self::Insufficient(text)
             | Self::BrokenView(text)
             | Self::BadValue(text) => text.clone(),
-            Self::NoToken => "send a token: authorization: Bearer TOKEN, or ?ticket=TOKEN for an event stream".into(),
-            Self::BadToken(reason) => format!("the token is refused: {reason}"),
-            Self::WrongKey => "this replica cannot read the frames of the others: give it their cluster-keys".into(),
-            Self::NoSuchKey => "the key does not exist here; write to it to make it".into(),
-            Self::NoSuchPath => "there is nothing at this path; the API has /v1/data/TYPE/KEY, /v1/data, /v1/read, \
-                                 /v1/batch, /v1/keys, /v1/views, /v1/triggers, /v1/members, /v1/status, /v1/usage and /v1/openapi.json"
-                .into(),
-            Self::SlashInKey => "a key is one segment of the path: write each / of its name as %2F".into(),
-            Self::BadMethod(allowed) => format!("this path takes {allowed}"),
-            Self::NoRights => "the rights to decrement are leased to others, or the broker did not confirm a lease; try again".into(),
-            Self::Leasing(_) => "the lease for the decrement is under way, and nothing is applied; send the request again".into(),
-            Self::NoSuchView => "the view does not exist here; define it with PUT".into(),
-            Self::NoSuchTrigger => "the trigger does not exist here; define it with PUT".into(),
-            Self::ViewTooLarge => "the views take more memory than the store may, or a product has more than 1000000 pairs; filter \
-                                   earlier, or run replicas with a larger store".into(),
-            Self::Overflow => "the counter would leave its bounds; nothing was counted".into(),
-            Self::AlreadySet(value) => {
-                format!("it has the value {} already: the first one stays until the key is deleted", excerpt(value))
-            }
-            Self::NotAllUnderstand(members) => format!(
-                "this request needs a feature that all members must know, and {members} runs an earlier \
-                 version: upgrade it, or wait until it has said farewell or is forgotten"
-            ),
-            Self::KeyReused => "this idempotency-key was used for a different request; use a new key for each".into(),
-            Self::KeyOutdated => {
-                "this idempotency-key has a lower sequence number than the last one of its client id".into()
-            }
-            Self::PayloadTooLarge => "one operation's values take more than 65536 bytes; split it".into(),
-            Self::BatchTooLarge => {
-                "the operations are more than 10000 or do not fit one frame; send fewer at a time, and delete a large \
-                 key with a request of its own"
+            Self::NoToken => {
+                "an access token is required; send authorization: Bearer TOKEN, or ?ticket=TOKEN for an event stream"
                     .into()
             }
-            Self::BodyTooLarge => "the body takes more than 2097152 bytes; send less at a time".into(),
-            Self::AnswerTooLarge => "the values take more than 4 MiB; ask for fewer keys at a time".into(),
+            Self::BadToken(reason) => format!("the access token was rejected: {reason}"),
+            Self::WrongKey => {
+                "this replica cannot decrypt frames from its peers; configure it with the same cluster-keys".into()
+            }
+            Self::NoSuchKey => "the key does not exist on this replica; write to it to create it".into(),
+            Self::NoSuchPath => {
+                "unknown path; the API has /v1/data/TYPE/KEY, /v1/data, /v1/read, /v1/batch, /v1/keys, \
+                /v1/views, /v1/triggers, /v1/members, /v1/status, /v1/usage and /v1/openapi.json"
+                    .into()
+            }
+            Self::SlashInKey => "a key is one segment of the path; encode each / in its name as %2F".into(),
+            Self::BadMethod(allowed) => format!("method not allowed; this path accepts {allowed}"),
+            Self::NoRights => "other replicas hold the rights to decrement this counter, or the broker did not \
+                confirm the counter lease; try again"
+                .into(),
+            Self::Leasing(_) => "the counter lease for this decrement is still pending, so nothing was applied; send \
+                the request again"
+                .into(),
+            Self::NoSuchView => "the view does not exist on this replica; define it with PUT".into(),
+            Self::NoSuchTrigger => "the trigger does not exist on this replica; define it with PUT".into(),
+            Self::ViewTooLarge => {
+                "the views need more memory than the store limit, or a product has more than 1000000 \
+                pairs; filter earlier in the query, or raise store-mib"
+                    .into()
+            }
+            Self::Overflow => "the operation would overflow the counter, so it was not applied".into(),
+            Self::AlreadySet(value) => {
+                format!(
+                    "the ivar already has the value {}; it cannot be set again until the key is deleted",
+                    excerpt(value)
+                )
+            }
+            Self::NotAllUnderstand(members) => format!(
+                "this request needs a feature that every member must support, but {members} runs an \
+                    earlier version; upgrade it, or wait until it leaves the cluster or its membership \
+                    expires"
+            ),
+            Self::KeyReused => {
+                "this idempotency-key was used for a different request; use a new key for each request".into()
+            }
+            Self::KeyOutdated => {
+                "this idempotency-key has a lower sequence number than the last one used with its client id".into()
+            }
+            Self::PayloadTooLarge => "the values of one operation exceed 65536 bytes; split the operation".into(),
+            Self::BatchTooLarge => {
+                "the request has more than 10000 operations or does not fit in one frame; send fewer at \
+                    a time, and delete a large key in a separate request"
+                    .into()
+            }
+            Self::BodyTooLarge => "the body exceeds 2097152 bytes; split it into smaller requests".into(),
+            Self::AnswerTooLarge => "the values exceed 4 MiB; request fewer keys at a time".into(),
             Self::ValueTooLarge => {
-                "the value takes more than 4 MiB; read it in pages: begin with ?after= and pass each next as after".into()
+                "the value exceeds 4 MiB; read it in pages: start with ?after= and pass each `next` \
+                    cursor as `after`"
+                    .into()
             }
-            Self::BadContentType => "send JSON, with content-type application/json or none".into(),
-            Self::NotYet => {
-                "this replica may lack writes that the request depends on, such as those in dayfly-after, or the value has \
-                 not reached until; try again, here or elsewhere, or have it wait with prefer: wait=SECONDS".into()
+            Self::BadContentType => {
+                "unsupported content type; send JSON with content-type application/json, or omit the header".into()
             }
-            Self::Busy => "too many writes wait for the broker, or its log for a snapshot; try again later".into(),
+            Self::NotYet => "this replica may not have received writes that the request depends on, such as those \
+                    in dayfly-after, or the value has not reached `until`; retry on any replica, or send \
+                    prefer: wait=SECONDS to wait"
+                .into(),
+            Self::Busy => "too many writes are waiting for the broker, or the broker log is waiting for a \
+                snapshot; try again later"
+                .into(),
             Self::StoreFull => {
                 "the store is full; delete keys or raise store-mib. `usage` in /v1/status shows what fills it".into()
             }

@@ -79,7 +79,7 @@ impl ClusterKeys {
     pub fn parse(setting: &str) -> Result<Self, String> {
         let key = |(number, secret): (usize, &str)| match secret {
             "none" => Ok(None),
-            _ if secret.len() < SECRET_BYTES_MIN => Err(format!("is wrong: key {number} has fewer than 32 bytes")),
+            _ if secret.len() < SECRET_BYTES_MIN => Err(format!("is invalid: key {number} has fewer than 32 bytes")),
             _ => {
                 let derived = |purpose: &str| Sha256::new().chain_update(purpose).chain_update(secret).finalize();
                 let id = derived("dayfly key id\0");

@@ -22,7 +22,7 @@ enum Key {
 impl Key {
     fn parse(text: &str) -> Result<(String, Self), &'static str> {
         const FORM: &str = "must be ID:hs256:SECRET, ID:ed25519:PUBLIC-KEY or ID:ed25519-private:PRIVATE-KEY";
-        const NO_KEY: &str = "must end in a key of Ed25519: 32 bytes in base64url";
+        const NO_KEY: &str = "must end in an Ed25519 key: 32 bytes in base64url";
         let (id, rest) = text.split_once(':').filter(|(id, _)| !id.is_empty()).ok_or(FORM)?;
         let bytes = |key: &str| <[u8; 32]>::try_from(URL_SAFE_NO_PAD.decode(key.trim_end_matches('=')).ok()?).ok();
         let key = match rest.split_once(':').ok_or(FORM)? {
@@ -52,9 +52,9 @@ impl TokenKeys {
     pub fn parse(setting: &str) -> Result<Self, String> {
         let mut keys: Vec<(String, Key)> = Vec::new();
         for (number, text) in listed(setting) {
-            let (id, key) = Key::parse(text).map_err(|fault| format!("is wrong: key {number} {fault}"))?;
+            let (id, key) = Key::parse(text).map_err(|fault| format!("is invalid: key {number} {fault}"))?;
             if keys.iter().any(|(other, _)| *other == id) {
-                return Err(format!("is wrong: key {number} has the id of an earlier one"));
+                return Err(format!("is invalid: key {number} has the same id as an earlier key"));
             }
             keys.push((id, key));
         }
@@ -68,7 +68,7 @@ impl TokenKeys {
         let token = match key {
             Key::Secret(key) => Hs256.token(&header, &claims, key),
             Key::Private(key) => Ed25519.token(&header, &claims, key),
-            Key::Public(_) => return Err("the first key is a public one: signing takes its private key".to_owned()),
+            Key::Public(_) => return Err("the first key is a public key; signing requires the private key".to_owned()),
         };
         token.map_err(|error| error.to_string())
     }
@@ -77,15 +77,17 @@ impl TokenKeys {
     pub fn verify(&self, token: &str) -> Result<Claims, String> {
         let token = parse(token)?;
         let id = token.header().key_id.as_ref();
-        let mut fault = "its kid names none of the token-keys";
+        let mut fault = "its kid does not match any key in token-keys";
         for (_, key) in self.0.iter().filter(|(own, _)| id.is_none_or(|id| id == own)) {
             match key.verify(&token) {
                 Ok(verified) => return with_times(verified.into_parts().1),
                 Err(ValidationError::MalformedClaims(error)) => {
                     return Err(format!("its claims are malformed: {error}"));
                 }
-                Err(ValidationError::AlgorithmMismatch { .. }) => fault = "its alg is not that of its key",
-                Err(_) => fault = "its signature is wrong",
+                Err(ValidationError::AlgorithmMismatch { .. }) => {
+                    fault = "its alg does not match the algorithm of the key"
+                }
+                Err(_) => fault = "its signature is invalid",
             }
         }
         Err(fault.to_owned())
@@ -93,13 +95,13 @@ impl TokenKeys {
 }
 
 fn parse(token: &str) -> Result<UntrustedToken<'_>, &'static str> {
-    UntrustedToken::new(token).map_err(|_| "it is no JSON Web Token")
+    UntrustedToken::new(token).map_err(|_| "it is not a JSON Web Token")
 }
 
 /// The library takes the registered claims on time for itself.
 fn with_times(claims: jwt_compact::Claims<Claims>) -> Result<Claims, String> {
     let [exp, nbf] = [claims.expiration, claims.not_before].map(|at| at.map(|at| at.timestamp().max(0).unsigned_abs()));
-    Ok(Claims { exp: exp.ok_or("it lacks the claim exp")?, nbf, ..claims.custom })
+    Ok(Claims { exp: exp.ok_or("it has no exp claim")?, nbf, ..claims.custom })
 }
 
 /// The id of the key that a token names, and what it claims. Nothing of it can be trusted.
@@ -165,9 +167,12 @@ mod tests {
     fn a_token_cannot_choose_its_algorithm() {
         let [_, public] = new_ed25519_keys("a", [7; 32]);
         let forged = keys(&public.replace("ed25519", "hs256")).sign(&claims()).unwrap();
-        assert_eq!(keys(&public).verify(&forged).unwrap_err(), "its alg is not that of its key");
+        assert_eq!(keys(&public).verify(&forged).unwrap_err(), "its alg does not match the algorithm of the key");
         let [header, body] = [r#"{"alg":"none"}"#, r#"{"exp":2000000000}"#].map(|part| URL_SAFE_NO_PAD.encode(part));
-        assert_eq!(keys(SECRET).verify(&format!("{header}.{body}.")).unwrap_err(), "its alg is not that of its key");
+        assert_eq!(
+            keys(SECRET).verify(&format!("{header}.{body}.")).unwrap_err(),
+            "its alg does not match the algorithm of the key"
+        );
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub fn refuse_any(request: &Request) -> Result<(), Refusal> {
     if request.body.is_empty() {
         return Ok(());
     }
-    Err(Refusal::BadRequest(format!("a {} takes no body; operations are sent with POST", request.method)))
+    Err(Refusal::BadRequest(format!("a {} request must not have a body; send operations with POST", request.method)))
 }
 
 /// The operation in the body of a request for one key.
@@ -43,7 +43,7 @@ pub fn batch(request: &Request) -> Result<Vec<(String, DataType, Operation)>, Re
         return Err(Refusal::BadRequest("the body must be an array of operations".into()));
     };
     if items.is_empty() {
-        return Err(Refusal::BadRequest(format!("a batch holds 1 to {BATCH_MAX_OPERATIONS} operations, not 0")));
+        return Err(Refusal::BadRequest(format!("a batch must have 1 to {BATCH_MAX_OPERATIONS} operations, not 0")));
     }
     if items.len() > BATCH_MAX_OPERATIONS {
         return Err(Refusal::BatchTooLarge);
@@ -79,8 +79,8 @@ fn checked(request: &Request) -> Result<&RawValue, Refusal> {
     // Of a byte-order mark RFC 8259 says that it may be ignored, and files from Windows often begin with one.
     let text = match request.body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&request.body) {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err("it is UTF-16; send UTF-8".to_owned()),
-        [0x1f, 0x8b, ..] => Err("it is compressed; send it as it is".to_owned()),
-        body => str::from_utf8(body).map_err(|error| format!("no UTF-8 after {} bytes", error.valid_up_to())),
+        [0x1f, 0x8b, ..] => Err("it is compressed; send it uncompressed".to_owned()),
+        body => str::from_utf8(body).map_err(|error| format!("invalid UTF-8 after {} bytes", error.valid_up_to())),
     };
     json::check(text.map_err(|what| Refusal::BadJson(format!("the body is not JSON: {what}")))?)
 }
@@ -94,7 +94,7 @@ pub fn definition(request: &Request) -> Result<String, Refusal> {
     let text = Json::read(checked(request)?, NESTING_MAX, PARSED_MAX_BYTES)?.canonical(number::written);
     if text.len() > DEFINITION_MAX_BYTES {
         return Err(Refusal::BadRequest(format!(
-            "a definition takes at most {DEFINITION_MAX_BYTES} bytes, not {}",
+            "a definition must be at most {DEFINITION_MAX_BYTES} bytes, not {}",
             text.len()
         )));
     }
@@ -154,7 +154,7 @@ mod tests {
         assert!(message_of_bad_json(set(b"\xff\xfe{\0}\0".to_vec())).contains("UTF-16"));
         let mut bytes = br#"{"set":"x"}"#.to_vec();
         bytes[8] = 0xff;
-        assert!(message_of_bad_json(set(bytes)).contains("no UTF-8 after 8 bytes"));
+        assert!(message_of_bad_json(set(bytes)).contains("invalid UTF-8 after 8 bytes"));
         assert!(message_of_bad_json(many("[")).contains("line 1 column 1"));
         assert!(message_of_bad_json(many("")).contains("line 1 column 0"));
     }
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn what_is_json_and_cannot_be_kept_is_named_with_its_reason() {
         for (value, reason) in [
-            (r#""Great tune \ud83c""#, r#"the text "Great tune \ud83c" holds half of a surrogate pair"#),
+            (r#""Great tune \ud83c""#, r#"the string "Great tune \ud83c" contains half of a surrogate pair"#),
             (r#""Great tune \ud83c!""#, r"\ud83c"),
             (r#""\uD83C\n""#, r"\uD83C"),
             (r#""\ud83c\ud83c\udfb5""#, r"\ud83c"),
@@ -170,7 +170,7 @@ mod tests {
             (r#"{"\udfb5":1}"#, r"\udfb5"),
             ("12e4567", "12e4567 is beyond 1.8e308"),
             ("-1e309", "-1e309 is beyond"),
-            ("1e-99999999999999999999", "has too long an exponent"),
+            ("1e-99999999999999999999", "has an exponent with too many digits"),
             (&"9".repeat(310), "is beyond"),
         ] {
             let message = message_of_bad_json(set(format!(r#"{{"set":[{value}]}}"#)));
@@ -237,7 +237,7 @@ mod tests {
         for (open, close) in [("[", "]"), (r#"{"a":"#, "}")] {
             assert!(set(nested(open, close, NESTING_MAX)).is_ok());
             let message = message_of_bad_json(set(nested(open, close, NESTING_MAX + 1)));
-            assert!(message.contains("nest more than 64 deep"), "{message}");
+            assert!(message.contains("nested more than 64 levels deep"), "{message}");
             message_of_bad_json(set(nested(open, close, 10_000)));
             assert!(set(nested(open, close, 300_000)).is_err());
             let item = |depth: usize| many(&format!("[{}]", nested(open, close, depth)));

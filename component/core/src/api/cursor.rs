@@ -22,7 +22,10 @@ pub fn from_text(text: &str, key_type: DataType) -> Result<Position, Refusal> {
         false => position.path.is_empty() && position.leaf == key_type,
     };
     parse(text).filter(is_within).ok_or_else(|| {
-        Refusal::BadRequest(format!("after takes the next of the previous page of this key, not {}", quoted(text)))
+        Refusal::BadRequest(format!(
+            "`after` must be the `next` cursor from the previous page of this key, not {}",
+            quoted(text)
+        ))
     })
 }
 

@@ -65,7 +65,10 @@ impl Gate {
         if let (Some(origins), Some(origin)) = (&claims.origins, header::origin(&request.headers))
             && !origins.iter().any(|named| named.eq_ignore_ascii_case(origin))
         {
-            return Err(Refusal::Forbidden(format!("the token is not for pages of {}", quoted(origin))));
+            return Err(Refusal::Forbidden(format!(
+                "the token does not allow requests from the origin {}",
+                quoted(origin)
+            )));
         }
         // With all rights a large batch need not be parsed twice.
         if !Right::ALL.into_iter().all(|right| claims.permit(right, "", None)) {
@@ -89,13 +92,13 @@ impl Gate {
         let fault = if claims.exp <= now_s {
             format!("it expired {} s ago", now_s - claims.exp)
         } else if let Some(from) = claims.nbf.filter(|from| *from > now_s) {
-            format!("it is valid only in {} s", from - now_s)
+            format!("it is not valid for another {} s", from - now_s)
         } else if claims.aud.as_ref().is_some_and(|clusters| !clusters.contains(&self.cluster)) {
-            format!("its aud does not name the cluster {}", self.cluster)
+            format!("its aud claim does not include the cluster {}", self.cluster)
         } else if is_ticket
             && (claims.exp > now_s + TICKET_MAX_S || claims.grants.iter().any(|grant| grant.may != [Right::Watch]))
         {
-            "a ticket must expire within ten minutes, and have no right but watch".to_owned()
+            "a ticket must expire within ten minutes and grant only the watch right".to_owned()
         } else {
             return Ok(());
         };
@@ -118,8 +121,15 @@ fn check_rights(claims: &Claims, request: &Request) -> Result<(), Refusal> {
     let is_stream = request.method == "GET" && header::accepts_events(&request.headers);
     let reading = if is_stream { Right::Watch } else { Right::Read };
     let on_prefix = |prefix: &str, data_type: Option<DataType>| {
-        let refusal =
-            || lacks(reading, format!(" for all keys that begin with {}: ask for its prefix and type", quoted(prefix)));
+        let refusal = || {
+            lacks(
+                reading,
+                format!(
+                    " for all keys that begin with {}: request only a prefix and type that the token grants",
+                    quoted(prefix)
+                ),
+            )
+        };
         claims.permit(reading, prefix, data_type.map(DataType::name)).then_some(()).ok_or_else(refusal)
     };
     let as_admin = || {
@@ -140,10 +150,15 @@ fn check_rights(claims: &Claims, request: &Request) -> Result<(), Refusal> {
         Ok(Kind::Write { operations, answer }) => operations.iter().try_for_each(|(name, data_type, operation)| {
             on_key(if *operation == Operation::Delete { Right::Delete } else { Right::Write }, name, *data_type, "")?;
             if sets_ivar(*data_type, operation) {
-                on_key(Right::Read, name, *data_type, ": a refusal would show the value of an ivar")?;
+                on_key(Right::Read, name, *data_type, ": an already_set error would reveal the value of the ivar")?;
             }
             if matches!(answer, WriteAnswer::Value | WriteAnswer::Batch { changes: true }) {
-                on_key(Right::Read, name, *data_type, ", which the answer shows: send prefer: return=minimal")?;
+                on_key(
+                    Right::Read,
+                    name,
+                    *data_type,
+                    ", whose value the response would reveal: send prefer: return=minimal",
+                )?;
             }
             Ok(())
         }),

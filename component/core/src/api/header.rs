@@ -25,16 +25,17 @@ pub fn token(headers: &Headers, name: &str) -> Result<Option<(Token, Option<Obse
     let mut values = all(headers, name);
     let Some(text) = values.next() else { return Ok(None) };
     if values.next().is_some() {
-        return Err(Refusal::BadContext(format!("the header {name} stands twice")));
+        return Err(Refusal::BadContext(format!("the header {name} appears twice")));
     }
-    let unusable = || Refusal::BadContext(format!("{name} takes the dayfly-context of a previous answer, unchanged"));
+    let unusable =
+        || Refusal::BadContext(format!("{name} must be the unchanged dayfly-context header of an earlier response"));
     observed::parse(text).map(Some).ok_or_else(unusable)
 }
 
 /// What was read before, if the request says it.
 pub fn observed(headers: &Headers) -> Result<Option<Observed>, Refusal> {
     let of_a_write =
-        || Refusal::BadContext("dayfly-observed takes the dayfly-context of a read, not of a write".into());
+        || Refusal::BadContext("dayfly-observed must be the dayfly-context of a read, not of a write".into());
     token(headers, "dayfly-observed")?.map(|(_, read)| read.ok_or_else(of_a_write)).transpose()
 }
 
@@ -60,7 +61,7 @@ pub fn once(request: &Request) -> Result<Option<Once>, Refusal> {
     let Some(text) = values.next() else { return Ok(None) };
     let key = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
     if values.next().is_some() || !(1..=ONCE_BYTES_MAX).contains(&key.len()) {
-        let wanted = format!("idempotency-key takes one text of 1 to {ONCE_BYTES_MAX} bytes");
+        let wanted = format!("idempotency-key must be a single value of 1 to {ONCE_BYTES_MAX} bytes");
         return Err(Refusal::BadRequest(wanted));
     }
     let head = [&request.method, &request.path, &request.query].map(|part| part.as_bytes());

@@ -46,18 +46,18 @@ impl Look {
         let [until, fields, top, after] = query::parameters(text, Self::QUERY)?;
         let until = until.map(|text| Bound::parse(data_type, &text)).transpose()?;
         if (fields.is_some() || top.is_some()) && data_type != DataType::Map {
-            return Err(Refusal::BadRequest("only a map has fields, of which some or the top can be asked for".into()));
+            return Err(Refusal::BadRequest("`fields` and `top` can only be used when reading a map".into()));
         }
         let part = match (fields, top) {
             (None, None) => Part::All,
             (Some(text), None) => Part::Fields(names(&text)?),
             (None, Some(text)) => Part::Top(page::number_of("top", Some(text), page::TOP, 10)?),
-            (Some(_), Some(_)) => return Err(Refusal::BadRequest("fields and top exclude each other".into())),
+            (Some(_), Some(_)) => return Err(Refusal::BadRequest("`fields` and `top` cannot be used together".into())),
         };
         let extent = match after.as_deref() {
             None => Extent::Whole,
             Some(_) if matches!(part, Part::Top(_)) => {
-                return Err(Refusal::BadRequest("after and top exclude each other".into()));
+                return Err(Refusal::BadRequest("`after` and `top` cannot be used together".into()));
             }
             Some("") => Extent::FirstPage,
             Some(text) => Extent::PageFrom(cursor::from_text(text, data_type)?),
@@ -74,7 +74,7 @@ fn names(text: &str) -> Result<Vec<String>, Refusal> {
             Json::Array(values) => {
                 let name = |value| if let Json::Text(name) = value { Some(name.into_owned()) } else { None };
                 let names: Option<Vec<String>> = values.into_iter().map(name).collect();
-                names.ok_or_else(|| Refusal::BadRequest("fields takes an array of names".into()))?
+                names.ok_or_else(|| Refusal::BadRequest("`fields` must be an array of field names".into()))?
             }
             _ => unreachable!("it begins as an array"),
         },

@@ -50,13 +50,13 @@ fn describe(route: &Route, data_type: Option<DataType>, parameters: &Value) -> V
     let names = names.chain(route.can_be_watched.then_some(&"last-event-id"));
     let mut responses = json!({"default": reference("responses", "Error")});
     if let Some(answer) = route.answer {
-        responses["200"] = json!({"description": "Done", "content": content(answer)});
+        responses["200"] = json!({"description": "Success", "content": content(answer)});
     }
     if route.answer.is_none() || (route.path, route.method) == (KEY_PATH, "POST") {
-        responses["204"] = json!({"description": "Done, with no answer to give or with prefer: return=minimal"});
+        responses["204"] = json!({"description": "Success with no body: the request returns nothing, or prefer: return=minimal was sent"});
     }
     if route.headers.contains(&"if-none-match") {
-        responses["304"] = json!({"description": "The answer still has the tag in if-none-match"});
+        responses["304"] = json!({"description": "Not modified: the ETag still matches if-none-match"});
     }
     if route.can_be_watched {
         responses["200"]["content"]["text/event-stream"] = json!({"schema": schema("Events")});

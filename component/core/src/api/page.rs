@@ -81,11 +81,11 @@ impl ValuesPage {
             None | Some("false") => false,
             Some("true") => true,
             Some(other) => {
-                return Err(Refusal::BadRequest(format!("count takes true or false, not {}", quoted(other))));
+                return Err(Refusal::BadRequest(format!("`count` must be true or false, not {}", quoted(other))));
             }
         };
         if (counts || top.is_some()) && (after.is_some() || limit.is_some()) || counts && top.is_some() {
-            return Err(Refusal::BadRequest("count, top and pages (after, limit) exclude each other".into()));
+            return Err(Refusal::BadRequest("use only one of `count`, `top` and pagination (`after`, `limit`)".into()));
         }
         Ok(Self {
             keys: KeysPage::of(prefix, after, limit)?,
@@ -122,7 +122,7 @@ impl MembersPage {
         let after = after.filter(|text| !text.is_empty());
         if let Some(name) = after.as_deref().filter(|name| !is_name(name)) {
             return Err(Refusal::BadRequest(format!(
-                "after takes the next of a previous answer, not {}",
+                "`after` must be the `next` cursor of an earlier response, not {}",
                 quoted(name)
             )));
         }
@@ -142,7 +142,7 @@ pub fn number_of(
     let number = text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
     number.filter(|number| bounds.contains(number)).ok_or_else(|| {
         let (low, high) = (bounds.start(), bounds.end());
-        Refusal::BadRequest(format!("{name} takes an integer from {low} to {high}, not {}", quoted(&text)))
+        Refusal::BadRequest(format!("{name} must be an integer from {low} to {high}, not {}", quoted(&text)))
     })
 }
 
@@ -163,7 +163,8 @@ impl KeyCursor {
     }
 
     pub fn from_text(text: &str) -> Result<Self, Refusal> {
-        let refusal = || Refusal::BadRequest("after takes the next of a previous answer, unchanged".into());
+        let refusal =
+            || Refusal::BadRequest("`after` must be the unchanged `next` cursor of an earlier response".into());
         let bytes = hex::decode(text).ok_or_else(refusal)?;
         let [VERSION, number, name @ ..] = &bytes[..] else { return Err(refusal()) };
         let data_type = DataType::ALL.into_iter().find(|data_type| *data_type as u8 == *number).ok_or_else(refusal)?;

@@ -14,7 +14,9 @@ pub enum Fault {
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Escape => write!(f, "has a % without two hexadecimal digits behind it; write % itself as %25"),
+            Self::Escape => {
+                write!(f, "has a % that is not followed by two hexadecimal digits; write a literal % as %25")
+            }
             Self::NotUtf8 => write!(f, "is not UTF-8 once percent-decoded"),
         }
     }

@@ -20,14 +20,14 @@ pub fn parameters<const N: usize>(query: &str, known: [&str; N]) -> Result<[Opti
         };
         let name = decode(name)?;
         let Some(at) = known.iter().position(|known| *known == name) else {
-            let takes = if N == 0 { "no parameter".to_owned() } else { known.join(", ") };
+            let takes = if N == 0 { "no parameters".to_owned() } else { known.join(", ") };
             return Err(Refusal::BadRequest(format!(
-                "there is no parameter {} here; this request takes {takes}",
+                "unknown parameter {}; this request accepts {takes}",
                 quoted(&name)
             )));
         };
         if values[at].replace(decode(value)?).is_some() {
-            return Err(Refusal::BadRequest(format!("the parameter {name} stands twice")));
+            return Err(Refusal::BadRequest(format!("the parameter {name} appears twice")));
         }
     }
     Ok(values)
@@ -69,8 +69,8 @@ mod tests {
         {
             refused(query);
         }
-        assert!(refused("prefix=a&prefix=a").contains("prefix stands twice"));
-        assert!(refused("limit=1&limit=2").contains("limit stands twice"));
+        assert!(refused("prefix=a&prefix=a").contains("prefix appears twice"));
+        assert!(refused("limit=1&limit=2").contains("limit appears twice"));
         assert!(refused("prefix=%f").contains("%25"));
         assert!(refused("prefix=%ff").contains("UTF-8"));
         assert!(refused("%ff=1").contains("UTF-8"));

@@ -43,7 +43,7 @@ const STATUS: Route = Route {
     method: "GET",
     path: "/v1/status",
     id: "status",
-    summary: "Read the status of the replica that answers",
+    summary: "Read the status of the replica that serves the request",
     query: &[],
     headers: &[],
     body: None,
@@ -90,7 +90,7 @@ pub static ROUTES: [Route; 20] = [
         method: "POST",
         path: "/v1/read",
         id: "read_many",
-        summary: "Read several keys at once",
+        summary: "Read several keys in one request",
         body: Some("KeyList"),
         answer: Some("Values"),
         can_be_watched: false,
@@ -100,7 +100,7 @@ pub static ROUTES: [Route; 20] = [
     Route {
         path: "/v1/batch",
         id: "batch",
-        summary: "Apply several operations, all or none",
+        summary: "Apply several operations atomically",
         body: Some("Batch"),
         answer: Some("Applied"),
         parse: batch,
@@ -186,7 +186,7 @@ pub static ROUTES: [Route; 20] = [
     Route {
         path: TRIGGER_PATH,
         id: "read_trigger",
-        summary: "Read or watch how a trigger fares",
+        summary: "Read or watch the state of a trigger",
         answer: Some("Trigger"),
         parse: |_, (_, segment)| key::name(segment).map(Kind::Trigger),
         ..READ
@@ -195,7 +195,7 @@ pub static ROUTES: [Route; 20] = [
     Route {
         path: "/v1/usage",
         id: "usage",
-        summary: "List the keys and prefixes that take the most memory",
+        summary: "List the keys and prefixes that use the most memory",
         query: &UsageQuery::QUERY,
         answer: Some("Usage"),
         parse: |request, _| UsageQuery::parse(&request.query).map(Kind::Usage),
@@ -204,7 +204,7 @@ pub static ROUTES: [Route; 20] = [
     Route {
         path: "/v1/snapshot",
         id: "snapshot",
-        summary: "Have the database written into the broker's log; 400 without a log",
+        summary: "Write a snapshot of the database to the broker log; 400 if the cluster has no log",
         headers: &[],
         parse: |_, _| Ok(Kind::Snapshot),
         ..WRITE
@@ -212,7 +212,7 @@ pub static ROUTES: [Route; 20] = [
     Route {
         path: "/v1/openapi.json",
         id: "openapi",
-        summary: "Read this document",
+        summary: "Read this OpenAPI document",
         answer: Some("Document"),
         parse: |_, _| Ok(Kind::OpenApi),
         ..STATUS

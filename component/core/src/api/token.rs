@@ -62,7 +62,8 @@ impl Token {
             return Ok(());
         }
         Err(Refusal::BadContext(format!(
-            "the context would hold more than {TOKEN_MAX_WRITERS} writers; leave out dayfly-context to begin anew"
+            "the session token would cover more than {TOKEN_MAX_WRITERS} writers; omit \
+                dayfly-context to start a new session"
         )))
     }
 

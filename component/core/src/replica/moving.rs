@@ -90,7 +90,7 @@ impl Replica {
     /// Continues a packed replica.
     pub fn unpack(config: Config, pieces: &[Vec<u8>], turn: &mut Turn<'_>) -> Result<(Self, Effects), String> {
         let (mut replica, _) = Self::start(config, turn).map_err(|error| error.to_string())?;
-        let (head, rest) = pieces.split_first().ok_or("there is no piece")?;
+        let (head, rest) = pieces.split_first().ok_or("the packed state is empty")?;
         replica.take_up(head, rest, turn).map_err(|error| error.to_string())?;
         let effects = replica.effects(turn);
         Ok((replica, effects))

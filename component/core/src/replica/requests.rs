@@ -111,7 +111,7 @@ impl Replica {
             Kind::OpenApi => Answer::json(200, openapi::document()).tagged(),
             Kind::Status => Answer::status(&self.status(turn)),
             Kind::Snapshot if self.node.config.log_bytes == 0 => {
-                return Err(Refusal::BadRequest("this replica has no log to write a snapshot into".into()));
+                return Err(Refusal::BadRequest("cannot write a snapshot: this replica has no broker log".into()));
             }
             Kind::Snapshot => {
                 self.node.log.make_due();
@@ -337,7 +337,7 @@ impl Replica {
         if catalog::read(&self.node.store, within, name).is_none()
             && catalog::names_after(&self.node.store, within, "").count() >= most
         {
-            return Err(Refusal::BadRequest(format!("there are {most} {what} already; delete one first")));
+            return Err(Refusal::BadRequest(format!("the limit of {most} {what} has been reached; delete one first")));
         }
         if within == Catalog::Views {
             views::check(&self.node, name, text)

@@ -137,7 +137,7 @@ impl Sealing {
     pub fn has_opened_log(&mut self, node: &Node) -> bool {
         match std::mem::take(&mut self.log) {
             LogCoverage::Lacking(why, _) if !node.repair.is_complete() => {
-                self.state = missing("the broker's log", why);
+                self.state = missing("the broker log", why);
                 false
             }
             LogCoverage::Unread | LogCoverage::Lacking(..) | LogCoverage::Covered => true,
@@ -159,9 +159,9 @@ impl Sealing {
 
 fn missing(what: &str, why: Unopened) -> KeyState {
     KeyState::Missing(if why == Unopened::Unsealed {
-        format!("{what} is not sealed: add none to the cluster-keys until it has been written again")
+        format!("{what} is not encrypted; add the entry `none` to cluster-keys until it has been rewritten")
     } else {
-        format!("{what} is sealed with a key that is not among the cluster-keys: add that key")
+        format!("{what} is encrypted with a key that is not in cluster-keys; add that key")
     })
 }
 

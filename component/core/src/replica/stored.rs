@@ -38,7 +38,7 @@ impl Replica {
         let chunk = self
             .sealing
             .unseal_stored(&mut self.node, chunk, &[Place::Storage])
-            .ok_or(CodecError::Broken("its seal"))?;
+            .ok_or(CodecError::Broken("cannot decrypt"))?;
         let before = self.node.store.root();
         self.node.join_writes(Writes::of_chunk(&chunk)?, turn);
         self.note_joined_piece(before);

@@ -59,7 +59,11 @@ pub struct OverlayError(String);
 impl OverlayError {
     /// For a replica that has a log.
     pub fn of_log() -> Self {
-        Self("neighbours cannot be given to a replica with a log, since what they are told does not get there; log-bytes must be 0".into())
+        Self(
+            "neighbours cannot be set on a replica with a broker log, because frames sent to \
+            neighbours bypass the log; log-bytes must be 0"
+                .into(),
+        )
     }
 }
 
@@ -91,10 +95,10 @@ pub fn check(own: &str, neighbours: &[String], interval_ms: u32) -> Result<(), O
         ));
     }
     if neighbours.iter().any(|name| name == own) {
-        return refuse(format!("neighbours must not have the replica itself, {own:?}, among them"));
+        return refuse(format!("neighbours must not include the replica itself, {own:?}"));
     }
     if let Some((at, name)) = neighbours.iter().enumerate().find(|(at, name)| neighbours[..*at].contains(name)) {
-        return refuse(format!("neighbours must each be named once; {name:?} stands again at place {at}"));
+        return refuse(format!("neighbours must be unique; {name:?} is repeated at position {at}"));
     }
     if !neighbours.is_empty() && !(INTERVAL_MIN_MS..=INTERVAL_MAX_MS).contains(&interval_ms) {
         return refuse(format!("interval-ms must be {INTERVAL_MIN_MS} to {INTERVAL_MAX_MS}, not {interval_ms}"));

@@ -15,16 +15,16 @@ const ONE_BYTE_MAX: u8 = 250;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     /// They end before they should.
-    #[error("the bytes end too early")]
+    #[error("unexpected end of data")]
     Short,
     /// They go on after they should end.
-    #[error("the bytes go on after the end")]
+    #[error("unexpected trailing bytes")]
     Long,
     /// They are no encoding of what was expected; the text names the part.
-    #[error("the bytes are broken: {0}")]
+    #[error("malformed data: {0}")]
     Broken(&'static str),
     /// They are of a version that this replica does not know.
-    #[error("version {0} is not known here: update this replica")]
+    #[error("unsupported format version {0}; upgrade this replica")]
     Version(u8),
 }
 
@@ -85,7 +85,7 @@ impl<'a> Reader<'a> {
         let (number, used): (u64, usize) =
             bincode::decode_from_slice(self.rest, CONFIG).map_err(|error| match error {
                 DecodeError::UnexpectedEnd { .. } => CodecError::Short,
-                _ => CodecError::Broken("a number"),
+                _ => CodecError::Broken("invalid number"),
             })?;
         if used != number_bytes(number) {
             return Err(CodecError::Broken("a number is not in its shortest form"));
@@ -113,7 +113,7 @@ impl<'a> Reader<'a> {
 
     /// A text with its length before it.
     pub fn text(&mut self) -> Result<&'a str, CodecError> {
-        str::from_utf8(self.bytes()?).map_err(|_| CodecError::Broken("a text is not UTF-8"))
+        str::from_utf8(self.bytes()?).map_err(|_| CodecError::Broken("a string is not UTF-8"))
     }
 
     /// A byte that is 0 or 1.
@@ -121,7 +121,7 @@ impl<'a> Reader<'a> {
         match self.byte()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(CodecError::Broken("a flag")),
+            _ => Err(CodecError::Broken("invalid flag")),
         }
     }
 }

@@ -104,13 +104,13 @@ impl Column {
             0 => Form::Same,
             EVEN => match reader.small()? {
                 most @ 1.. => Form::Even(most),
-                0 => return Err(CodecError::Broken("a column of the same numbers")),
+                0 => return Err(CodecError::Broken("invalid constant column")),
             },
             tag if tag < EVEN => match u32::from(tag) - 1 {
                 parameter @ 0..=PARAMETER_MAX => Form::Above(parameter),
                 parameter => Form::Around(parameter - PARAMETER_MAX - 1),
             },
-            _ => return Err(CodecError::Broken("the form of a column")),
+            _ => return Err(CodecError::Broken("invalid column encoding")),
         };
         Ok(Self { usual, form })
     }
@@ -303,7 +303,7 @@ impl<'a> BitReader<'a> {
         }
         let last_bits = read_bits % 8;
         let is_filled_up = self.bytes.last().is_none_or(|last| last_bits == 0 || last >> last_bits == 0);
-        if self.is_broken || !is_filled_up { Err(CodecError::Broken("a number in bits")) } else { Ok(()) }
+        if self.is_broken || !is_filled_up { Err(CodecError::Broken("invalid bit-packed number")) } else { Ok(()) }
     }
 }
 

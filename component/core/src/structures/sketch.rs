@@ -66,10 +66,10 @@ pub struct Difference {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SketchError {
     /// Not a header and whole symbols.
-    #[error("{0} bytes are no sketch")]
+    #[error("invalid sketch length: {0} bytes")]
     Length(usize),
     /// More than [`MAX_SYMBOLS`].
-    #[error("{0} symbols, of {MAX_SYMBOLS} at most")]
+    #[error("the sketch has {0} symbols; the maximum is {MAX_SYMBOLS}")]
     TooManySymbols(usize),
 }
 

@@ -41,7 +41,7 @@ impl Definition {
         let when = take(&mut members, "when");
         let mut event_end = format!(r#""when":{}"#, when.as_ref().map(written).unwrap_or_default());
         let when = condition(object(when, "when")?)?;
-        let one = || wrong("a trigger has when, and exactly one of write, call, invoke");
+        let one = || wrong("a trigger needs `when` and exactly one of `write`, `call` and `invoke`");
         let [(kind, argument)] = members.try_into().map_err(|_| one())?;
         let action = match &*kind {
             "write" => Action::Write(operations(argument)?),
@@ -90,11 +90,14 @@ fn written(value: &Json<'_>) -> String {
 }
 
 fn condition(mut members: Members<'_>) -> Result<Condition, Refusal> {
-    let until = written(&take(&mut members, "until").ok_or_else(|| wrong("when needs until, the bound to reach"))?);
+    let until = written(
+        &take(&mut members, "until")
+            .ok_or_else(|| wrong("`when` needs `until`, the threshold at which the trigger fires"))?,
+    );
     match input(members, "when")? {
         Input::Key(name, data_type) => Ok(Condition::Key(name, data_type, Bound::parse(data_type, &until)?)),
         Input::View(name) => Ok(Condition::View(name, until)),
-        Input::Keys(..) => Err(wrong("when names a key or a view: define a view of the prefix")),
+        Input::Keys(..) => Err(wrong("`when` must name a key or a view; to use a prefix, define a view over it")),
     }
 }
 
@@ -103,10 +106,10 @@ fn operations(argument: Json<'_>) -> Result<Vec<(String, DataType, Operation)>, 
     let operation = |(index, item)| keyed(item).map_err(|why| Refusal::InBatch(index, Box::new(why)));
     let operations: Vec<_> = items.into_iter().enumerate().map(operation).collect::<Result<_, _>>()?;
     if operations.is_empty() {
-        return Err(wrong("write takes an array of operations, as a batch does"));
+        return Err(wrong("`write` must be a non-empty array of operations, as in a batch"));
     }
     if !rights::needed_by(&operations).is_empty() {
-        return Err(wrong("a trigger cannot decrement a bcounter: have it call something that does"));
+        return Err(wrong("a trigger cannot decrement a bcounter; use `call` or `invoke` to run code that does"));
     }
     Ok(operations)
 }
@@ -122,11 +125,11 @@ fn call(mut members: Members<'_>) -> Result<Post, Refusal> {
 fn header(name: &str, value: Json<'_>) -> Result<(String, String), Refusal> {
     let name = name.to_ascii_lowercase();
     if !is_word(&name, b"-_") || RESERVED_HEADERS.contains(&&*name) {
-        return Err(wrong(&format!("a call cannot have the header {}", quoted(&name))));
+        return Err(wrong(&format!("a call cannot set the header {}", quoted(&name))));
     }
     match value {
         Json::Text(value) if value.bytes().all(|byte| (b' '..=b'~').contains(&byte)) => Ok((name, value.into_owned())),
-        _ => Err(wrong(&format!("the header {name} takes a text in printable ASCII"))),
+        _ => Err(wrong(&format!("the header {name} must be a string of printable ASCII"))),
     }
 }
 
@@ -139,7 +142,11 @@ fn invocation(mut members: Members<'_>) -> Result<Post, Refusal> {
         {
             (partition, region)
         }
-        _ => return Err(wrong("function takes an ARN, such as arn:aws:lambda:eu-west-1:123456789012:function:name")),
+        _ => {
+            return Err(wrong(
+                "`function` must be an ARN, such as arn:aws:lambda:eu-west-1:123456789012:function:name",
+            ));
+        }
     };
     let endpoint = match members.iter().any(|(name, _)| name == "endpoint") {
         true => take_text(&mut members, "endpoint")?.into_owned(),

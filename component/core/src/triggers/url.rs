@@ -38,7 +38,7 @@ impl Url {
         let rest = rest.split('#').next().unwrap_or_default();
         let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let (host, port) =
-            host_and_port(authority).ok_or("the URL must have a host, perhaps a port, and no user or password")?;
+            host_and_port(authority).ok_or("the URL must have a host, an optional port, and no user or password")?;
         let port = port.filter(|port| *port != usual_port(is_secure));
         Ok(Self {
             is_secure,
@@ -116,7 +116,8 @@ impl Hosts {
     pub fn parse(list: &str) -> Result<Self, String> {
         let entries = list.split(',').map(str::trim).filter(|entry| !entry.is_empty());
         let host = |entry| {
-            host_and_port(entry).ok_or_else(|| format!("trigger-hosts takes HOST or HOST:PORT, not {}", quoted(entry)))
+            host_and_port(entry)
+                .ok_or_else(|| format!("each entry of trigger-hosts must be HOST or HOST:PORT, not {}", quoted(entry)))
         };
         entries.map(host).collect::<Result<_, _>>().map(Self)
     }
@@ -163,7 +164,7 @@ mod tests {
         others.into_iter().for_each(|text| assert!(!passes(text), "{text}"));
         assert_eq!(
             Hosts::parse("a,https://b").unwrap_err(),
-            r#"trigger-hosts takes HOST or HOST:PORT, not "https://b""#
+            r#"each entry of trigger-hosts must be HOST or HOST:PORT, not "https://b""#
         );
     }
 

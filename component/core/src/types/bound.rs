@@ -22,8 +22,8 @@ pub enum Bound {
 impl Bound {
     /// Reads a bound, which is JSON.
     pub fn parse(data_type: DataType, text: &str) -> Result<Self, Refusal> {
-        let wrong = |takes: &str| Refusal::BadRequest(format!("until of a {} takes {takes}", data_type.name()));
-        let checked = json::check(text).map_err(|_| wrong("JSON, so a text stands in quotes: until=\"done\""))?;
+        let wrong = |takes: &str| Refusal::BadRequest(format!("for a {}, `until` must be {takes}", data_type.name()));
+        let checked = json::check(text).map_err(|_| wrong("JSON, with strings in quotes: until=\"done\""))?;
         let bound = Json::read(checked, NESTING_MAX, 1 << 20)?;
         match (data_type, bound) {
             (
@@ -61,7 +61,7 @@ impl Bound {
                 | DataType::Fold,
                 _,
             ) => Err(Refusal::BadRequest(format!(
-                "a {} has no bound to reach: watch it, and look at its fields",
+                "a {} does not support `until`; watch the key and check its fields instead",
                 data_type.name()
             ))),
         }

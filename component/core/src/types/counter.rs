@@ -98,7 +98,9 @@ fn spares_folded(
         return Ok(false);
     }
     Err(Refusal::BadContext(
-        "dayfly-observed is too old: what it has read of a counter is being summed up with later increments; read again".into(),
+        "dayfly-observed is too old: the increments that it covers are being folded together \
+            with later ones; read the key again"
+            .into(),
     ))
 }
 

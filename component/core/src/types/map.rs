@@ -30,8 +30,8 @@ pub fn apply(
                 inner.leaf = *data_type;
                 let path_bytes: usize = inner.path.iter().map(|field| field.len()).sum();
                 if inner.path.len() > PATH_MAX_FIELDS || path_bytes > PATH_MAX_BYTES {
-                    let bounds = format!("at most {PATH_MAX_FIELDS} fields and {PATH_MAX_BYTES} bytes on a path");
-                    return Err(Refusal::BadValue(format!("the map nests too deep: {bounds}")));
+                    let bounds = format!("a path may have at most {PATH_MAX_FIELDS} fields and {PATH_MAX_BYTES} bytes");
+                    return Err(Refusal::BadValue(format!("the map is nested too deeply: {bounds}")));
                 }
                 match data_type {
                     DataType::Map => apply(write, &inner, operation, lasting, stamp)?,

@@ -118,7 +118,9 @@ fn parse_one(data_type: DataType, mut members: Members<'_>, may_delete: bool) ->
         _ => false,
     };
     if leaves_nothing {
-        return Err(Refusal::BadRequest("what is removed is gone at once: leave out expires_in and expires_at".into()));
+        return Err(Refusal::BadRequest(
+            "this operation takes effect immediately and cannot expire; omit expires_in and expires_at".into(),
+        ));
     }
     Ok(Operation::Lasting(Box::new(operation), lasting))
 }
@@ -133,10 +135,12 @@ fn take_lasting(members: &mut Members<'_>) -> Result<Option<Lasting>, Refusal> {
         [(name, Json::Number(number))] if name == "expires_in" => seconds(number).map(Lasting::For).map(Some),
         [(name, Json::Number(number))] if name == "expires_at" => {
             let at = number::whole(number).map(|at| Some(Lasting::Until(Timestamp(at))));
-            at.ok_or_else(|| Refusal::BadValue("expires_at takes whole milliseconds since 1970, or null".into()))
+            at.ok_or_else(|| {
+                Refusal::BadValue("expires_at must be an integer of milliseconds since 1970, or null".into())
+            })
         }
-        [(name, _)] => Err(Refusal::BadValue(format!("{name} takes a number, or null: for ever"))),
-        _ => Err(Refusal::BadRequest("expires_in and expires_at exclude each other".into())),
+        [(name, _)] => Err(Refusal::BadValue(format!("{name} must be a number, or null for no expiry"))),
+        _ => Err(Refusal::BadRequest("expires_in and expires_at cannot be used together".into())),
     }
 }
 
@@ -148,13 +152,13 @@ fn seconds(number: &str) -> Result<u64, Refusal> {
     let seconds = number.parse().ok().filter(|seconds| (0.001..=LASTING_MAX_S).contains(seconds));
     // The cast holds, within these bounds.
     let ms = seconds.map(|seconds: f64| (seconds * 1000.0).round() as u64);
-    ms.ok_or_else(|| Refusal::BadValue("expires_in takes seconds, from 0.001 to 3155760000, or null".into()))
+    ms.ok_or_else(|| Refusal::BadValue("expires_in must be 0.001 to 3155760000 seconds, or null".into()))
 }
 
 fn parse_plain(data_type: DataType, members: Members<'_>, may_delete: bool) -> Result<Operation, Refusal> {
     let no_operation = |name: &str| {
         let (type_name, example) = (data_type.name(), example(data_type));
-        Refusal::BadRequest(format!("{} is no operation; a {type_name} takes {example}", quoted(name)))
+        Refusal::BadRequest(format!("{} is not an operation; a {type_name} accepts {example}", quoted(name)))
     };
     if let Some((name, _)) = members.iter().find(|(name, _)| !OPERATIONS.contains(&&**name)) {
         return Err(no_operation(name));
@@ -173,7 +177,7 @@ fn parse_plain(data_type: DataType, members: Members<'_>, may_delete: bool) -> R
     }
     let Some((_, kind)) = operations_of(data_type).iter().find(|(known, _)| *known == name) else {
         let (type_name, example) = (data_type.name(), example(data_type));
-        return Err(Refusal::WrongOperation(format!("a {type_name} has no operation {name}; it takes {example}")));
+        return Err(Refusal::WrongOperation(format!("a {type_name} has no operation {name}; it accepts {example}")));
     };
     match (kind, &*name) {
         (Argument::Amount, "increment") => amount(&argument, &name).map(Operation::Increment),
@@ -183,7 +187,7 @@ fn parse_plain(data_type: DataType, members: Members<'_>, may_delete: bool) -> R
         (Argument::Value, _) => Ok(Operation::Set(argument.canonical(number::written))),
         (Argument::Number, _) => match argument {
             Json::Number(number) => Ok(Operation::Set(number.to_owned())),
-            _ => Err(Refusal::BadValue(format!("set of a {} takes a number", data_type.name()))),
+            _ => Err(Refusal::BadValue(format!("`set` on a {} requires a number", data_type.name()))),
         },
         (Argument::True, "unlock") => must_be_true(&argument, &name).map(|()| Operation::Unlock),
         (Argument::Field, _) => fields(Json::Object(vec![(name, argument)])).map(Operation::Update),
@@ -252,19 +256,19 @@ fn example(data_type: DataType) -> &'static str {
 fn must_be_true(argument: &Json<'_>, name: &str) -> Result<(), Refusal> {
     match argument {
         Json::Bool(true) => Ok(()),
-        _ => Err(Refusal::BadValue(format!("{name} takes true and nothing else"))),
+        _ => Err(Refusal::BadValue(format!("the value of {name} must be true"))),
     }
 }
 
 fn amount(argument: &Json<'_>, name: &str) -> Result<u64, Refusal> {
     let amount =
         if let Json::Number(number) = argument { number.parse().ok().or_else(|| number::whole(number)) } else { None };
-    amount.ok_or_else(|| Refusal::BadValue(format!("{name} takes an integer from 0 to {}", u64::MAX)))
+    amount.ok_or_else(|| Refusal::BadValue(format!("{name} must be an integer from 0 to {}", u64::MAX)))
 }
 
 fn elements(argument: &Json<'_>, name: &str) -> Result<Vec<String>, Refusal> {
     let Json::Array(values) = argument else {
-        return Err(Refusal::BadValue(format!("{name} takes an array of elements")));
+        return Err(Refusal::BadValue(format!("{name} requires an array of elements")));
     };
     Ok(each_once(values.iter().map(|value| value.canonical(number::canonical)).collect()))
 }
@@ -280,11 +284,11 @@ fn field_name(name: &str) -> Result<(), Refusal> {
     if (1..=NAME_MAX_BYTES).contains(&name.len()) {
         return Ok(());
     }
-    Err(Refusal::BadValue(format!("a field's name takes 1 to {NAME_MAX_BYTES} bytes, not {}", name.len())))
+    Err(Refusal::BadValue(format!("a field name must be 1 to {NAME_MAX_BYTES} bytes, not {}", name.len())))
 }
 
 fn field_names(argument: Json<'_>) -> Result<Vec<String>, Refusal> {
-    let wrong = || Refusal::BadValue("remove of a map takes an array of field names".into());
+    let wrong = || Refusal::BadValue("`remove` on a map requires an array of field names".into());
     let Json::Array(values) = argument else { return Err(wrong()) };
     let names = values.into_iter().map(|value| match value {
         Json::Text(name) => field_name(&name).map(|()| name.into_owned()),
@@ -295,13 +299,13 @@ fn field_names(argument: Json<'_>) -> Result<Vec<String>, Refusal> {
 
 fn fields(argument: Json<'_>) -> Result<Vec<(String, DataType, Operation)>, Refusal> {
     let Json::Object(fields) = argument else {
-        return Err(Refusal::BadValue("update takes an object of fields".into()));
+        return Err(Refusal::BadValue("`update` requires an object of fields".into()));
     };
     let parse = |(name, field): (Cow<'_, str>, Json<'_>)| {
         field_name(&name)?;
         let Json::Object(members) = field else {
             let name = quoted(&name);
-            return Err(Refusal::BadValue(format!("the field {name} takes an object with a type and an operation")));
+            return Err(Refusal::BadValue(format!("the field {name} must be an object with a type and an operation")));
         };
         match typed(members) {
             Ok((data_type, operation)) => Ok((name.into_owned(), data_type, operation)),
@@ -315,7 +319,10 @@ fn fields(argument: Json<'_>) -> Result<Vec<(String, DataType, Operation)>, Refu
 fn typed(mut members: Members<'_>) -> Result<(DataType, Operation), Refusal> {
     let data_type = take_type(&mut members)?;
     if !data_type.can_be_field() {
-        return Err(Refusal::BadValue(format!("a {} cannot be a field: give it a key of its own", data_type.name())));
+        return Err(Refusal::BadValue(format!(
+            "a {} cannot be a field; store it under a separate key",
+            data_type.name()
+        )));
     }
     Ok((data_type, parse_one(data_type, members, false)?))
 }
@@ -323,7 +330,7 @@ fn typed(mut members: Members<'_>) -> Result<(DataType, Operation), Refusal> {
 /// An item of a batch: exactly `type`, `key` and one operation.
 pub fn keyed(item: Json<'_>) -> Result<(String, DataType, Operation), Refusal> {
     let Json::Object(mut members) = item else {
-        return Err(Refusal::BadRequest("it must be an object with type, key and exactly one operation".into()));
+        return Err(Refusal::BadRequest("expected an object with type, key and exactly one operation".into()));
     };
     let (name, data_type) = take_key(&mut members)?;
     Ok((name, data_type, Operation::parse(data_type, members, true)?))
@@ -341,7 +348,7 @@ pub fn check_name(name: &str) -> Result<(), Refusal> {
     if (1..=NAME_MAX_BYTES).contains(&name.len()) {
         return Ok(());
     }
-    Err(Refusal::BadKey(format!("a key takes 1 to {NAME_MAX_BYTES} bytes, not {}", name.len())))
+    Err(Refusal::BadKey(format!("a key must be 1 to {NAME_MAX_BYTES} bytes, not {}", name.len())))
 }
 
 /// Takes the member `type` out of an object.
@@ -353,8 +360,8 @@ pub fn take_type(members: &mut Members<'_>) -> Result<DataType, Refusal> {
 pub fn take_text<'j>(members: &mut Members<'j>, name: &str) -> Result<Cow<'j, str>, Refusal> {
     match members.iter().position(|(member, _)| member == name).map(|index| members.remove(index)) {
         Some((_, Json::Text(text))) => Ok(text),
-        Some(_) => Err(Refusal::BadRequest(format!("{name} must be a text"))),
-        None => Err(Refusal::BadRequest(format!("the member {name} is missing"))),
+        Some(_) => Err(Refusal::BadRequest(format!("{name} must be a string"))),
+        None => Err(Refusal::BadRequest(format!("the property {name} is missing"))),
     }
 }
 
@@ -362,7 +369,7 @@ pub fn take_text<'j>(members: &mut Members<'j>, name: &str) -> Result<Cow<'j, st
 pub fn type_of_name(name: &str) -> Result<DataType, Refusal> {
     DataType::from_name(name).ok_or_else(|| {
         let known: Vec<&str> = DataType::ALL.into_iter().map(DataType::name).collect();
-        Refusal::UnknownType(format!("{} is no type; the types are {}", quoted(name), known.join(", ")))
+        Refusal::UnknownType(format!("{} is not a type; the types are {}", quoted(name), known.join(", ")))
     })
 }
 
@@ -486,11 +493,11 @@ mod tests {
     #[test]
     fn a_message_names_the_member_or_the_field_that_is_wrong() {
         for (data_type, operation, part) in [
-            (DataType::LwwRegister, r#"{"set":1,"ttl":60}"#, r#""ttl" is no operation"#),
+            (DataType::LwwRegister, r#"{"set":1,"ttl":60}"#, r#""ttl" is not an operation"#),
             (
                 DataType::Map,
                 r#"{"update":{"a":{"type":"gset","add":[1]},"b":{"increment":1}}}"#,
-                r#"the field "b": the member type is missing"#,
+                r#"the field "b": the property type is missing"#,
             ),
             (
                 DataType::Map,

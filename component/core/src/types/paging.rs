@@ -66,7 +66,9 @@ impl Position {
         }
         // Without that element it is unknown which of the similar ones were read already.
         similar.find(|element| digest(element) == wanted).ok_or_else(|| {
-            Refusal::BadRequest("the element at which this page begins was removed; read the key again".into())
+            Refusal::BadRequest(
+                "the element at which this page starts was removed; read the key again from the first page".into(),
+            )
         })
     }
 }

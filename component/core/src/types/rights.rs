@@ -66,9 +66,8 @@ pub fn check(store: &Store, needs: &[Need], now: Timestamp, is_own: impl Fn(Dot)
         if rest < needed {
             let locked: i128 = leases(store, name).filter(is_locked).map(|lease| lease.amount).sum();
             let locked = (locked > 0).then_some(locked);
-            let more = locked.map(|locked| {
-                format!("; {locked} more are locked by replicas that stopped in the midst of a decrement")
-            });
+            let more =
+                locked.map(|locked| format!("; {locked} more are locked by replicas that stopped during a decrement"));
             return Err(Refusal::Insufficient(format!(
                 "{} has {rest}, which is less than {needed}{}",
                 quoted(name),
@@ -133,8 +132,8 @@ pub fn unlock(write: &mut Write<'_>, name: &str, now: Timestamp) {
 /// Drops the leases of a counter that is deleted.
 pub fn delete(write: &mut Write<'_>, name: &str) -> Result<(), Refusal> {
     if write.observed().is_some() {
-        let reason =
-            "a bcounter is deleted whole, or later decrements would be left without cover: leave out dayfly-observed";
+        let reason = "a bcounter can only be deleted entirely, or later decrements could take it below zero; \
+                omit dayfly-observed";
         return Err(Refusal::BadContext(reason.into()));
     }
     write.drop_cell(&Catalog::Rights.cell(name));

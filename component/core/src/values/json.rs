@@ -98,7 +98,7 @@ impl<'j> Json<'j> {
         let cost = VALUE_BYTES + if is_nested { text.len() } else { 0 };
         *left_bytes = left_bytes.checked_sub(cost).ok_or(Refusal::PayloadTooLarge)?;
         if is_nested && levels == 0 {
-            return Err(Refusal::BadJson(format!("arrays and objects nest more than {NESTING_MAX} deep")));
+            return Err(Refusal::BadJson(format!("arrays and objects are nested more than {NESTING_MAX} levels deep")));
         }
         Ok(match text.as_bytes()[0] {
             b'n' => Self::Null,
@@ -118,7 +118,7 @@ impl<'j> Json<'j> {
                 members.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
                 if let Some(pair) = members.windows(2).find(|pair| pair[0].0 == pair[1].0) {
                     // One of them would be dropped in silence.
-                    let twice = format!("the member {} stands twice in one object", quoted(&pair[0].0));
+                    let twice = format!("the property {} appears twice in one object", quoted(&pair[0].0));
                     return Err(Refusal::BadRequest(twice));
                 }
                 Self::Object(members)
@@ -178,8 +178,8 @@ pub fn unescaped(json: &str) -> Result<Cow<'_, str>, Refusal> {
     // By the grammar, `\u` may stand before any four digits.
     serde_json::from_str(json).map(Cow::Owned).map_err(|_| {
         Refusal::BadJson(format!(
-            "the text {} holds half of a surrogate pair, as is left when a text is cut in the midst of an emoji: cut it \
-             between characters",
+            "the string {} contains half of a surrogate pair, perhaps from truncating an emoji; \
+                truncate strings at character boundaries",
             excerpt(json)
         ))
     })

@@ -71,13 +71,15 @@ impl Query {
     }
 
     fn resolve(self, definitions: Definitions<'_, '_>, parts: &mut usize) -> Result<Self, Refusal> {
-        let too_many =
-            || Refusal::BrokenView(format!("the view uses itself, or has more than {PARTS_MAX} sources and steps"));
+        let too_many = || {
+            Refusal::BrokenView(format!("the view refers to itself, or has more than {PARTS_MAX} sources and steps"))
+        };
         let written = self.steps.iter().filter(|step| !matches!(step, Step::Row(RowStep::Pick(_))));
         *parts = parts.checked_sub(1 + written.count()).ok_or_else(too_many)?;
         let mut resolved = match self.input {
             Input::View(name) => {
-                let missing = || Refusal::BrokenView(format!("the view {} does not exist here", quoted(&name)));
+                let missing =
+                    || Refusal::BrokenView(format!("the view {} does not exist on this replica", quoted(&name)));
                 Self::parse(definitions(&name).ok_or_else(missing)?)?.resolve(definitions, parts)?
             }
             input => Self { input, steps: Vec::new() },
@@ -106,8 +108,8 @@ impl Query {
             (Ok(Json::Array(rows)), None) => {
                 Ok(Bound::Elements(rows.iter().map(|row| row.canonical(number::written)).collect()))
             }
-            (_, Some(_)) => Err(wrong("until of this view takes a number")),
-            (_, None) => Err(wrong("until of this view takes an array of rows")),
+            (_, Some(_)) => Err(wrong("for this view, `until` must be a number")),
+            (_, None) => Err(wrong("for this view, `until` must be an array of rows")),
         }
     }
 }
@@ -132,13 +134,13 @@ pub fn take<'j>(members: &mut Members<'j>, name: &str) -> Option<Json<'j>> {
 
 /// Refuses members that were not taken: a misspelt one would change the meaning in silence.
 pub fn end(members: &Members<'_>, what: &str) -> Result<(), Refusal> {
-    members.first().map_or(Ok(()), |(name, _)| Err(wrong(&format!("{} does not belong in {what}", quoted(name)))))
+    members.first().map_or(Ok(()), |(name, _)| Err(wrong(&format!("{} is not allowed in {what}", quoted(name)))))
 }
 
 fn query(value: Json<'_>) -> Result<Query, Refusal> {
     let mut members = object(Some(value), "a query")?;
     let (from, given) = (take(&mut members, "from"), take(&mut members, "steps"));
-    end(&members, "a query, which has from and steps")?;
+    end(&members, "a query, which has only `from` and `steps`")?;
     let mut query = Query { input: input(object(from, "from")?, "from")?, steps: Vec::new() };
     let Json::Array(given) = given.unwrap_or(Json::Array(Vec::new())) else {
         return Err(wrong("steps must be an array"));
@@ -167,11 +169,12 @@ pub fn input(mut members: Members<'_>, what: &str) -> Result<Input, Refusal> {
 
 /// One step as it is written. An aggregate becomes two, so that its source keeps only the members that it needs.
 fn steps(value: Json<'_>) -> Result<Vec<Step>, Refusal> {
-    let members = object(Some(value), "it")?;
+    let members = object(Some(value), "a step")?;
     let (mut options, operations): (Members<'_>, Members<'_>) =
         members.into_iter().partition(|(name, _)| name == "by" || name == "group_by");
     let known = "filter, map, distinct, top, count, sum, min, max, union, intersection, product";
-    let [(name, argument)] = operations.try_into().map_err(|_| wrong(&format!("it needs exactly one of {known}")))?;
+    let [(name, argument)] =
+        operations.try_into().map_err(|_| wrong(&format!("a step needs exactly one of {known}")))?;
     let mut aggregate = |function, of: Option<Json<'_>>| {
         let group = take(&mut options, "group_by");
         let aggregate = Step::Aggregate { function, has_groups: group.is_some() };
@@ -179,7 +182,9 @@ fn steps(value: Json<'_>) -> Result<Vec<Step>, Refusal> {
         Ok::<_, Refusal>(vec![Step::Row(RowStep::Pick(members)), aggregate])
     };
     let steps = match &*name {
-        "count" | "distinct" if argument != Json::Bool(true) => return Err(wrong(&format!("{name} takes true"))),
+        "count" | "distinct" if argument != Json::Bool(true) => {
+            return Err(wrong(&format!("the value of {name} must be true")));
+        }
         "count" => aggregate(Function::Count, None)?,
         "sum" => aggregate(Function::Sum, Some(argument))?,
         "min" => aggregate(Function::Min, Some(argument))?,
@@ -191,7 +196,7 @@ fn steps(value: Json<'_>) -> Result<Vec<Step>, Refusal> {
         "union" => vec![Step::Combine(Combination::Union, query(argument)?)],
         "intersection" => vec![Step::Combine(Combination::Intersection, query(argument)?)],
         "product" => vec![Step::Combine(Combination::Product, query(argument)?)],
-        _ => return Err(wrong(&format!("{} is none of {known}", quoted(&name)))),
+        _ => return Err(wrong(&format!("{} is not one of {known}", quoted(&name)))),
     };
     end(&options, &name).map(|()| steps)
 }
@@ -200,13 +205,15 @@ fn top(count: &Json<'_>, by: Option<Json<'_>>) -> Result<Step, Refusal> {
     let count = if let Json::Number(count) = count { number::whole(count) } else { None };
     match (count, by) {
         (Some(count @ 1..=TOP_MAX), Some(by)) => Ok(Step::Top(count.cast_signed(), pointer(&by)?)),
-        _ => Err(wrong(&format!("top takes an integer from 1 to {TOP_MAX}, and by the member to rank by"))),
+        _ => Err(wrong(&format!(
+            "`top` must be an integer from 1 to {TOP_MAX}, and `by` must name the property to rank by"
+        ))),
     }
 }
 
 fn pointer(value: &Json<'_>) -> Result<Pointer, Refusal> {
     let pointer = if let Json::Text(text) = value { Pointer::parse(text) } else { None };
-    pointer.ok_or_else(|| wrong(r#"a member is named by a JSON Pointer such as "/value", the whole row by """#))
+    pointer.ok_or_else(|| wrong(r#"expected a JSON Pointer such as "/value", or "" for the whole row"#))
 }
 
 fn filter(value: Json<'_>) -> Result<RowStep, Refusal> {
@@ -226,7 +233,7 @@ fn filter(value: Json<'_>) -> Result<RowStep, Refusal> {
                 "same_as" => Test::SameAs(pointer(&argument)?),
                 _ => {
                     return Err(wrong(&format!(
-                        "{} is none of eq, ne, lt, lte, gt, gte, contains, same_as",
+                        "{} is not one of eq, ne, lt, lte, gt, gte, contains, same_as",
                         quoted(&name)
                     )));
                 }

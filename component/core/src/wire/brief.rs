@@ -184,7 +184,7 @@ impl<'a> BriefParts<'a> {
             count += 1;
         }
         if count == 0 {
-            return Err(CodecError::Broken("a chunk of nothing"));
+            return Err(CodecError::Broken("empty chunk"));
         }
         let check =
             if has_heads { u32::from_be_bytes(reader.take(4)?.try_into().expect("4 bytes were taken")) } else { 0 };
@@ -263,7 +263,7 @@ fn write_name(out: &mut Writer, era: Era, name: Name) {
 
 fn read_name(reader: &mut Reader<'_>, era: Era) -> Result<Name, CodecError> {
     let tag = reader.number()?;
-    let back = u32::try_from(tag >> 1).map_err(|_| CodecError::Broken("a writer's era"))?;
+    let back = u32::try_from(tag >> 1).map_err(|_| CodecError::Broken("invalid writer era"))?;
     let of = Era(era.0.wrapping_sub(back));
     if tag & 1 == 1 {
         let mut id = [0; size_of::<WriterId>()];
@@ -323,10 +323,10 @@ fn read_context(
     while left > 0 {
         let run = reader.number()?;
         if run > left || (run == 0 && !is_first) {
-            return Err(CodecError::Broken("a run of dots"));
+            return Err(CodecError::Broken("invalid run of dots"));
         }
         if is_live && run == context.len() {
-            return Err(CodecError::Broken("all is live, and said to be so the long way"));
+            return Err(CodecError::Broken("non-canonical encoding of live dots"));
         }
         let mut rest = run;
         while rest > 0 {
@@ -365,7 +365,7 @@ fn read_cells(column: &[u8]) -> Result<Vec<Cell>, CodecError> {
             (0, last) => {
                 let cell = read_cell(&mut reader)?;
                 if brother(last, &cell).is_some() {
-                    return Err(CodecError::Broken("a cell is told at greater length than needed"));
+                    return Err(CodecError::Broken("non-canonical encoding of a cell"));
                 }
                 cell
             }
@@ -375,10 +375,10 @@ fn read_cells(column: &[u8]) -> Result<Vec<Cell>, CodecError> {
                 cell.path.push(reader.text()?.into());
                 cell
             }
-            _ => return Err(CodecError::Broken("a cell")),
+            _ => return Err(CodecError::Broken("invalid cell")),
         };
         if !cell.is_valid() {
-            return Err(CodecError::Broken("a cell"));
+            return Err(CodecError::Broken("invalid cell"));
         }
         cells.push(cell);
     }
@@ -431,7 +431,7 @@ struct ReadRuns<'a> {
 
 impl ReadRuns<'_> {
     fn next(&mut self) -> Result<u32, CodecError> {
-        let broken = CodecError::Broken("cells do not stand in the order of their use");
+        let broken = CodecError::Broken("cells are not in order of first use");
         let (kind, left) = match self.run {
             Some((kind, left)) if left > 0 => (kind, left),
             last => {
@@ -459,7 +459,7 @@ impl ReadRuns<'_> {
     /// Ends the reading; an error if something is left.
     fn end(&self) -> Result<(), CodecError> {
         if self.run.is_some_and(|(_, left)| left > 0) {
-            return Err(CodecError::Broken("a run of cells that is too long"));
+            return Err(CodecError::Broken("a run of cells is too long"));
         }
         if self.used as usize != self.cells {
             return Err(CodecError::Broken("a cell is not used"));

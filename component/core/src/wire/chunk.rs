@@ -197,7 +197,7 @@ impl<'a> Parts<'a> {
             other => return Err(CodecError::Version(other)),
         }
         if reader.byte()? != 0 {
-            return Err(CodecError::Broken("a watermark, which this version does not know"));
+            return Err(CodecError::Broken("unsupported watermark"));
         }
         let dots = Dots::of(&mut reader)?;
         let cells = read_cells(reader.bytes()?)?;
@@ -232,16 +232,16 @@ impl<'a> Parts<'a> {
         let mut next = 1;
         for _ in 0..count {
             let seq = self.seqs.number()?.checked_add(next).filter(|seq| *seq < SEQ_END);
-            let seq = seq.ok_or(CodecError::Broken("a sequence number"))?;
+            let seq = seq.ok_or(CodecError::Broken("invalid sequence number"))?;
             next = seq + 1;
             let cell = self.numbers.small()?;
             if cell > self.cells_used || cell as usize >= cells.len() {
-                return Err(CodecError::Broken("cells do not stand in the order of their use"));
+                return Err(CodecError::Broken("cells are not in order of first use"));
             }
             self.cells_used = self.cells_used.max(cell + 1);
             let payload = self.payloads.read(cells[cell as usize].leaf)?;
             if !context.contains(seq) {
-                return Err(CodecError::Broken("an entry is not in its context"));
+                return Err(CodecError::Broken("an entry is not in its causal context"));
             }
             if let Some(entries) = &mut entries {
                 entries.push(ChunkEntry { seq, cell, payload: payload.into() });
@@ -319,7 +319,7 @@ impl<'a> Dots<'a> {
         }
         let writer = WriterId(self.writers.wide()?);
         if self.last.replace(writer).is_some_and(|last| last >= writer) {
-            return Err(CodecError::Broken("the writers do not ascend"));
+            return Err(CodecError::Broken("writers are not in ascending order"));
         }
         let count = self.spans.number()?;
         Ok(Some((writer, read_intervals(&mut self.spans, count)?)))
@@ -364,7 +364,7 @@ fn read_interval(reader: &mut Reader<'_>, least: u64) -> Result<(u64, u64), Code
     let high = low.zip(Some(reader.number()?)).and_then(|(low, more)| low.checked_add(more));
     match (low, high) {
         (Some(low), Some(high)) if high < SEQ_END => Ok((low, high)),
-        _ => Err(CodecError::Broken("an interval")),
+        _ => Err(CodecError::Broken("invalid interval")),
     }
 }
 
@@ -415,14 +415,14 @@ fn read_cells(column: &[u8]) -> Result<Vec<Cell>, CodecError> {
 /// Refuses a cell that is there twice.
 pub fn all_different(cells: Vec<Cell>) -> Result<Vec<Cell>, CodecError> {
     let is_right = cells.iter().collect::<BTreeSet<_>>().len() == cells.len();
-    if is_right { Ok(cells) } else { Err(CodecError::Broken("a cell stands twice")) }
+    if is_right { Ok(cells) } else { Err(CodecError::Broken("duplicate cell")) }
 }
 
 /// Reads a cell.
 pub fn read_cell(reader: &mut Reader<'_>) -> Result<Cell, CodecError> {
     let (generation, number) = match reader.byte()? {
         GENERATION => match reader.number()? {
-            0 => return Err(CodecError::Broken("the generation of a cell")),
+            0 => return Err(CodecError::Broken("invalid cell generation")),
             generation => (generation, reader.byte()?),
         },
         number => (0, number),
@@ -435,7 +435,7 @@ pub fn read_cell(reader: &mut Reader<'_>) -> Result<Cell, CodecError> {
         BASELINE if !key_type.has_fields() => DataType::Baseline,
         FOLD if !key_type.has_fields() => DataType::Fold,
         REPEAT if !key_type.has_fields() => DataType::Repeat,
-        _ => return Err(CodecError::Broken("a cell")),
+        _ => return Err(CodecError::Broken("invalid cell")),
     };
     let mut path = Vec::new();
     if key_type.has_fields() {
@@ -449,11 +449,11 @@ pub fn read_cell(reader: &mut Reader<'_>) -> Result<Cell, CodecError> {
         leaf = type_of(reader.byte()?)?;
     }
     let cell = Cell { name, key_type, path, leaf, generation };
-    if cell.is_valid() { Ok(cell) } else { Err(CodecError::Broken("a cell")) }
+    if cell.is_valid() { Ok(cell) } else { Err(CodecError::Broken("invalid cell")) }
 }
 
 fn type_of(number: u8) -> Result<DataType, CodecError> {
-    DataType::from_number(number).ok_or(CodecError::Broken("a type that this version does not know"))
+    DataType::from_number(number).ok_or(CodecError::Broken("unsupported data type"))
 }
 
 /// Upper bounds for the bytes of an encoded chunk's parts: what every chunk has, a writer's part, an interval.

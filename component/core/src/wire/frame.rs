@@ -280,7 +280,7 @@ impl Frame {
             12 => Body::Handover(Handover::read(&mut reader)?),
             13 => Body::Lease(Chunk::default()),
             14 => Body::Fire(reader.text()?.to_owned(), reader.number()?),
-            _ => return Err(CodecError::Broken("the kind of a frame").into()),
+            _ => return Err(CodecError::Broken("unknown frame kind").into()),
         };
         let writes = match &body {
             Body::Delta(_) | Body::Share(_) | Body::Lease(_) | Body::Answer(_) => {
@@ -351,7 +351,7 @@ impl OverlayDelta {
             true => {
                 let root = reader.text()?;
                 if !is_name(root) {
-                    return Err(CodecError::Broken("a root's name"));
+                    return Err(CodecError::Broken("invalid name of the spanning tree root"));
                 }
                 let (root, beat) = (root.to_owned(), reader.number()?);
                 Some(Claim { root, beat, distance: reader.small()?, is_child: reader.flag()? })

@@ -33,7 +33,7 @@ impl Handover {
         while !reader.is_empty() {
             let hash = reader.small()?;
             if counters.last().is_some_and(|last| *last >= hash) {
-                return Err(CodecError::Broken("counters do not ascend"));
+                return Err(CodecError::Broken("counters are not in ascending order"));
             }
             counters.insert(hash);
         }

@@ -102,13 +102,13 @@ impl Member<'_> {
 /// A name as it stands in a frame.
 fn checked_name(bytes: &[u8]) -> Result<&str, CodecError> {
     let name = is_name(bytes).then(|| str::from_utf8(bytes).ok()).flatten();
-    name.ok_or(CodecError::Broken("a member's name"))
+    name.ok_or(CodecError::Broken("invalid member name"))
 }
 
 /// Reads a member's host, region or zone.
 pub(super) fn read_word<'a>(reader: &mut Reader<'a>) -> Result<&'a str, CodecError> {
     let word = reader.text()?;
-    if word.len() <= 32 { Ok(word) } else { Err(CodecError::Broken("a member's host, region or zone")) }
+    if word.len() <= 32 { Ok(word) } else { Err(CodecError::Broken("invalid member host, region or zone")) }
 }
 
 /// The difference of two numbers, modulo 2^64, in zigzag encoding.

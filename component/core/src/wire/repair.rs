@@ -182,12 +182,12 @@ impl Ask {
                 }
                 let ranges: Ranges = list.iter().copied().collect();
                 if !ranges.iter().eq(list) {
-                    return Err(CodecError::Broken("ranges that do not ascend"));
+                    return Err(CodecError::Broken("ranges are not in ascending order"));
                 }
                 Want::All { ranges, members }
             }
             1 => {
-                let sketch = Sketch::from_bytes(reader.bytes()?).map_err(|_| CodecError::Broken("a sketch"))?;
+                let sketch = Sketch::from_bytes(reader.bytes()?).map_err(|_| CodecError::Broken("invalid sketch"))?;
                 Want::Sketched { sketch, gaps: read_dot_set(reader)? }
             }
             2 => {
@@ -199,9 +199,9 @@ impl Ask {
             4 => {
                 let layout = Layout::read(reader)?;
                 let sketch = Sketch::from_bytes_of(reader.bytes()?, layout.word_bytes());
-                Want::Near { layout, sketch: sketch.map_err(|_| CodecError::Broken("a sketch"))? }
+                Want::Near { layout, sketch: sketch.map_err(|_| CodecError::Broken("invalid sketch"))? }
             }
-            _ => return Err(CodecError::Broken("the kind of a request for repair")),
+            _ => return Err(CodecError::Broken("unknown kind of repair request")),
         };
         Ok(Self { session, budget_bytes, until_ms, want })
     }
@@ -269,7 +269,7 @@ impl Near {
             0 => Said::Unclear,
             1 => Said::Missed(chunk(reader)?),
             2 => Said::Lacking { gone: Words::read(reader)?, chunk: chunk(reader)? },
-            _ => return Err(CodecError::Broken("what an answer says")),
+            _ => return Err(CodecError::Broken("unknown kind of repair response")),
         };
         Ok(Self { session, said })
     }
@@ -300,5 +300,5 @@ fn write_range(out: &mut Writer, range: Range) {
 
 fn read_range(reader: &mut Reader<'_>) -> Result<Range, CodecError> {
     let range = Range { low: read_dot(reader)?, high: read_dot(reader)? };
-    if range.is_empty() { Err(CodecError::Broken("a range that is empty")) } else { Ok(range) }
+    if range.is_empty() { Err(CodecError::Broken("empty range")) } else { Ok(range) }
 }

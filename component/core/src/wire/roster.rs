@@ -66,7 +66,7 @@ impl Roster {
         while !reader.is_empty() {
             let (name, _) = before.read(&mut reader)?;
             if !is_name(name) {
-                return Err(CodecError::Broken("a member's name"));
+                return Err(CodecError::Broken("invalid member name"));
             }
         }
         Ok(Self { bytes: bytes.to_vec() })
@@ -109,12 +109,15 @@ impl<'a> Before<'a> {
                 let (host, region, zone) = (read_word(reader)?, read_word(reader)?, read_word(reader)?);
                 let common = Member { incarnation: 0, left, awake_until: Timestamp(0), complete, host, region, zone };
                 if self.common.contains(&common) {
-                    return Err(CodecError::Broken("what members have in common stands there twice"));
+                    return Err(CodecError::Broken("duplicate shared member attributes"));
                 }
                 self.keep(common);
                 common
             }
-            place => *self.common.get(usize::from(place)).ok_or(CodecError::Broken("what members have in common"))?,
+            place => *self
+                .common
+                .get(usize::from(place))
+                .ok_or(CodecError::Broken("invalid reference to shared member attributes"))?,
         };
         let name = reader.bytes()?;
         self.incarnation = end(self.incarnation, reader.number()?);

@@ -190,13 +190,13 @@ impl Tally {
             let is_right = shared.is_some_and(|shared| alike(last, &name) == shared.len());
             let cell = Cell { name, ..rest };
             if !is_right || !cell.is_valid() {
-                return Err(CodecError::Broken("a counter's name"));
+                return Err(CodecError::Broken("invalid counter name"));
             }
             cells.push(cell);
         }
         let is_right = cells.len() <= CELLS_MAX && cells.iter().all(|cell| cell.leaf.is_counter());
         if !is_right || cells.iter().collect::<BTreeSet<_>>().len() != cells.len() {
-            return Err(CodecError::Broken("the counters of a tally"));
+            return Err(CodecError::Broken("invalid counters in a packed counter delta"));
         }
         let mut groups = vec![Group::read(reader, &cells)?];
         while !reader.is_empty() {
@@ -308,7 +308,7 @@ impl Group {
         let era = Era(reader.small()?);
         let (head_bits, is_whole) = (reader.byte()?, reader.flag()?);
         if !(1..=32).contains(&head_bits) {
-            return Err(CodecError::Broken("the heads of a tally"));
+            return Err(CodecError::Broken("invalid writer prefixes in a packed counter delta"));
         }
         let check = u32::from_be_bytes(reader.take(4)?.try_into().expect("4 bytes were taken"));
         let count = reader.number()?;
@@ -316,7 +316,7 @@ impl Group {
         let columns = Columns { step: column()?, seq: column()?, ahead: column()?, reach: column()?, cell: column()? };
         let bytes = reader.bytes()?;
         let count = usize::try_from(count).ok().filter(|count| (1..=counts_max(bytes.len())).contains(count));
-        let count = count.ok_or(CodecError::Broken("the length of a tally"))?;
+        let count = count.ok_or(CodecError::Broken("invalid length of a packed counter delta"))?;
         // Constant columns, as the last two nearly always are, are filled in first. The casts hold, or nothing of this is used.
         let [reach, cell] = [columns.reach, columns.cell].map(|column| column.only().unwrap_or_default() as u8);
         let (mut heads, mut counts) = (vec![0; count], vec![Count { reach, cell, ..Count::default() }; count]);
@@ -360,7 +360,7 @@ impl Group {
             && (last_cell as usize) < cells.len()
             && (signs >= 0 || counts.iter().all(can_be));
         if !is_right {
-            return Err(CodecError::Broken("a count"));
+            return Err(CodecError::Broken("invalid count"));
         }
         Ok(Self { era, head_bits, is_whole, check, heads, counts, columns })
     }

@@ -87,7 +87,7 @@ impl Layout {
 
     /// Reads what [`Self::write`] wrote.
     pub fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
-        Self::of_bits(reader.byte()?).ok_or(CodecError::Broken("the layout of words"))
+        Self::of_bits(reader.byte()?).ok_or(CodecError::Broken("invalid layout of short dots"))
     }
 }
 
@@ -141,7 +141,7 @@ impl Words {
             let word = u64::from_le_bytes(word);
             let is_dot = bytes.len() == layout.word_bytes() && layout.word(layout.item(word)) == word;
             let is_live = !layout.item(word).is_tail && layout.item(word).seq > 0;
-            (is_dot && is_live).then_some(word).ok_or(CodecError::Broken("a dot as a word"))
+            (is_dot && is_live).then_some(word).ok_or(CodecError::Broken("invalid short dot"))
         });
         let words = words.collect::<Result<_, _>>()?;
         let check = u32::from_le_bytes(reader.take(4)?.try_into().expect("4 bytes were taken"));

@@ -121,8 +121,8 @@ impl Rest<'_> {
                     *last = Some(writer);
                     Ok(Some((writer, context)))
                 }
-                Some((Name::Full(_), _)) => Err(CodecError::Broken("the writers do not ascend")),
-                Some((Name::Head(_), _)) => Err(CodecError::Broken("writers by their heads")),
+                Some((Name::Full(_), _)) => Err(CodecError::Broken("writers are not in ascending order")),
+                Some((Name::Head(_), _)) => Err(CodecError::Broken("unexpected abbreviated writer ids")),
             },
         }
     }

@@ -42,7 +42,7 @@ fn what_not_everybody_could_read_is_refused_with_its_reason() {
     for (number, reason) in [
         ("12e4567", "the number 12e4567 is beyond 1.8e308"),
         ("-1e309", "-1e309 is beyond"),
-        ("1e-99999999999999999999", "the number 1e-99999999999999999999 has too long an exponent"),
+        ("1e-99999999999999999999", "the number 1e-99999999999999999999 has an exponent with too many digits"),
     ] {
         assert!(check(number).is_err_and(|why| why.contains(reason)), "{number}");
     }

@@ -33,7 +33,7 @@ impl Baseline {
     pub fn parse(payload: &[u8]) -> Result<Self, CodecError> {
         let mut reader = Reader::new(payload);
         let leaf = DataType::from_number(reader.byte()?).filter(|leaf| leaf.is_counter());
-        let leaf = leaf.ok_or(CodecError::Broken("a baseline of what is no counter"))?;
+        let leaf = leaf.ok_or(CodecError::Broken("baseline for a type that is not a counter"))?;
         let up_to = Dot { writer: WriterId(reader.wide()?), seq: Seq(reader.number()?) };
         let total = i128::from(reader.number()?) - i128::from(reader.number()?);
         reader.end()?;

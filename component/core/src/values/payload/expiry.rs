@@ -186,7 +186,7 @@ pub fn of_target(target: &[u8]) -> Option<(DataType, &[u8])> {
 
 /// Rejects a payload that has none of the three forms. `check_element` checks the element of a set.
 pub fn check(payload: &[u8], check_element: impl FnOnce(&[u8]) -> Result<(), CodecError>) -> Result<(), CodecError> {
-    const BROKEN: CodecError = CodecError::Broken("the target of a deadline");
+    const BROKEN: CodecError = CodecError::Broken("invalid deadline target");
     match find_target(payload).and_then(of_target) {
         Some((leaf, _)) if leaf.has_fields() || leaf.is_hidden() => Err(BROKEN),
         Some((leaf, element)) if leaf.is_set() => check_element(element),

@@ -174,7 +174,7 @@ impl Fold {
     }
 }
 
-const BROKEN: CodecError = CodecError::Broken("an entry of folding");
+const BROKEN: CodecError = CodecError::Broken("invalid folding entry");
 
 /// In zigzag encoding, with 96 bits: concurrent increments can take a counter beyond 64.
 fn write_amount(out: &mut Writer, amount: i128) {

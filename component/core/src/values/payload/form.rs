@@ -16,20 +16,20 @@ pub fn check(leaf: DataType, payload: &[u8]) -> Result<(), CodecError> {
         DataType::GSet | DataType::OrSet | DataType::MvRegister | DataType::Catalog => check_json(payload),
         DataType::RwSet | DataType::TwoPSet => match payload.split_first() {
             Some((0 | 1, element)) => check_json(element),
-            _ => Err(CodecError::Broken("an element of an rwset")),
+            _ => Err(CodecError::Broken("invalid rwset element")),
         },
         DataType::LwwRegister | DataType::IVar => match payload.split_at_checked(Stamp::BYTES) {
             Some((_, value)) => check_json(value),
-            None => Err(CodecError::Broken("the clock of a register")),
+            None => Err(CodecError::Broken("invalid register clock")),
         },
         DataType::EwFlag | DataType::DwFlag => match payload {
             [0 | 1] => Ok(()),
-            _ => Err(CodecError::Broken("a flag")),
+            _ => Err(CodecError::Broken("invalid flag")),
         },
         DataType::MaxRegister | DataType::MinRegister => serde_json::from_slice::<serde_json::Number>(payload)
             .map(|_| ())
-            .map_err(|_| CodecError::Broken("a number")),
-        DataType::Map | DataType::Pair => Err(CodecError::Broken("an entry of a map without a leaf")),
+            .map_err(|_| CodecError::Broken("invalid number")),
+        DataType::Map | DataType::Pair => Err(CodecError::Broken("map entry without a leaf type")),
         DataType::Baseline | DataType::Repeat => Baseline::parse(payload).map(|_| ()),
         DataType::Fold => Fold::parse(payload).map(|_| ()),
         DataType::Expiry => expiry::check(payload, check_json),
@@ -39,7 +39,9 @@ pub fn check(leaf: DataType, payload: &[u8]) -> Result<(), CodecError> {
 fn check_json(text: &[u8]) -> Result<(), CodecError> {
     // The parser does not look into texts that it ignores.
     let text = str::from_utf8(text).map_err(|_| CodecError::Broken("a JSON value is not UTF-8"))?;
-    serde_json::from_str::<serde::de::IgnoredAny>(text).map(|_| ()).map_err(|_| CodecError::Broken("a JSON value"))
+    serde_json::from_str::<serde::de::IgnoredAny>(text)
+        .map(|_| ())
+        .map_err(|_| CodecError::Broken("invalid JSON value"))
 }
 
 /// A payload that is JSON, as text.
