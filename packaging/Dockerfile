@@ -1,10 +1,10 @@
-# From the root of the checkout: docker build -f packaging/Dockerfile -t dayfly:0.1.0 .
+# Build from the repository root: docker build -f packaging/Dockerfile -t dayfly:0.1.0 .
 FROM docker.io/library/rust:1.95-bookworm AS build
 WORKDIR /usr/src/dayfly
 COPY . .
 RUN cargo xtask build && strip target/release/dayfly && packaging/image-root target/release/dayfly /image
 
-# `cargo xtask package` builds this stage alone, with a folder in place of the one above.
+# `cargo xtask package` builds only this stage, with a prepared directory replacing the build stage.
 FROM scratch
 COPY --from=build /image/system/ /
 COPY --from=build --chown=65532:65532 /image/writable/ /var/lib/

@@ -1,4 +1,5 @@
-# Three nodes at http://127.0.0.1:8081 to 8083, and their RabbitMQ: docker compose -f packaging/compose.yaml up
+# Three nodes at http://127.0.0.1:8081 to 8083, plus RabbitMQ.
+# Start them with: docker compose -f packaging/compose.yaml up
 # Before you publish the ports to other machines, set DAYFLY_TOKEN_KEYS (docs/guides/security.md).
 
 x-node: &node
@@ -16,13 +17,13 @@ x-node: &node
       condition: service_healthy
   read_only: true
   restart: unless-stopped
-  # A node waits up to 20 s for the broker to take its last writes.
+  # On shutdown, a node waits up to 20 s for the broker to confirm its last writes.
   stop_grace_period: 30s
 
 services:
   rabbitmq:
     image: docker.io/library/rabbitmq:4.1
-    # RabbitMQ stores its data under the host's name.
+    # RabbitMQ stores its data by host name, so the name must be stable.
     hostname: rabbitmq
     # A health check that runs as root can create a cookie that the server cannot read.
     user: rabbitmq

@@ -1,37 +1,45 @@
-/** A client of one cluster. It keeps nothing open but its watches, so there is nothing to close. */
+/**
+ * A client for one Dayfly cluster. Only watches hold connections open, so there is no `close()`.
+ */
 export class Dayfly {
-  /** The first URL is used until it fails, then the next. */
+  /** Sends requests to the first URL, and fails over to the next one when a request fails. */
   constructor(urls: string | URL | readonly (string | URL)[], options?: Options);
   readonly session: Session;
 
   gcounter(key: string): GrowingCounter;
   pncounter(key: string): Counter;
-  /** Never falls below zero: a decrement that is not covered fails with `insufficient`. */
+  /**
+   * A counter that never falls below zero. A decrement larger than its value fails with
+   * `insufficient`.
+   */
   bcounter(key: string): BoundedCounter;
   lexcounter(key: string): Counter;
   gset<T = Json>(key: string): GrowingSet<T>;
-  /** Of a concurrent addition and removal, the addition wins. */
+  /** An add-wins set: an addition wins over a concurrent removal. */
   orset<T = Json>(key: string): ElementSet<T>;
-  /** Of a concurrent addition and removal, the removal wins. */
+  /** A remove-wins set: a removal wins over a concurrent addition. */
   rwset<T = Json>(key: string): ElementSet<T>;
-  /** A removal is final, also of an element that is absent. */
+  /** A two-phase set: a removed element can never be added, even if it was absent when removed. */
   twopset<T = Json>(key: string): ElementSet<T>;
-  /** The last writer wins. */
+  /** A last-writer-wins register. */
   lwwregister<T = Json>(key: string): Register<T>;
-  /** Keeps all concurrent values. */
+  /** A multi-value register, which keeps all concurrently written values. */
   mvregister<T = Json>(key: string): Register<T, T[]>;
   maxregister<T extends Numeric | JsonNumber = Numeric>(key: string): Register<T>;
   minregister<T extends Numeric | JsonNumber = Numeric>(key: string): Register<T>;
-  /** The first value stays. */
+  /** A write-once register, which keeps its first value. */
   ivar<T = Json>(key: string): Register<T>;
-  /** Enabling wins. */
+  /** An enable-wins flag. */
   ewflag(key: string): Flag;
-  /** Disabling wins. */
+  /** A disable-wins flag. */
   dwflag(key: string): Flag;
   map(key: string): FieldMap;
   pair(key: string): Pair;
 
-  /** `V` is its value: an array of rows, or the number that an aggregate gives. */
+  /**
+   * Returns a handle for a view. `V` is the type of its value: an array of rows, or a number for an
+   * aggregate.
+   */
   view<V extends Json = Json>(name: string): View<V>;
   views(
     filter?: Pick<Filter, "limit" | "after">,
@@ -40,23 +48,26 @@ export class Dayfly {
   trigger(name: string): Trigger;
   triggers(filter?: Pick<Filter, "limit" | "after">, options?: CallOptions): AsyncGenerator<TriggerStatus, void>;
 
-  /** Applies all operations or none. `changed` describes the last attempt, so it may be false after a retry. */
+  /**
+   * Applies all operations or none. The result's `changed` describes only the last attempt, so an
+   * entry may be false after a retry even though the write took effect.
+   */
   batch(
     operations: readonly BatchOperation[],
     options?: WriteOptions & { changed?: boolean },
   ): Promise<{ applied: number; changed?: boolean[] }>;
-  /** Reads up to 1,000 keys or handles at once. The value of an absent key is undefined. */
+  /** Reads up to 1,000 keys in one request. The value of a missing key is undefined. */
   read<const K extends readonly Key[]>(
     keys: K,
     options?: CallOptions,
   ): Promise<{ values: { [I in keyof K]: ValueOf<K[I]> | undefined }; observed: string | undefined }>;
   page<T extends Type = Type>(filter?: Filter<T>, options?: CallOptions): Promise<Page<T>>;
-  /** The entries of all pages. */
+  /** Yields every matching key with its value, fetching pages as needed. */
   list<T extends Type = Type>(filter?: Filter<T>, options?: CallOptions): AsyncGenerator<Entry<T>, void>;
   keyPage(filter?: Omit<Filter, "type" | "top">, options?: CallOptions): Promise<{ keys: Key[]; next?: string }>;
   keys(filter?: Omit<Filter, "type" | "top">, options?: CallOptions): AsyncGenerator<Key, void>;
   count(filter?: Pick<Filter, "prefix" | "type">, options?: CallOptions): Promise<number>;
-  /** Follows one page. */
+  /** Yields one page of a listing, immediately and again whenever it changes. */
   watch<T extends Type = Type>(filter?: Filter<T>, options?: WatchOptions): AsyncGenerator<Page<T>, void>;
   members(options?: CallOptions): Promise<Member[]>;
   watchMembers(options?: WatchOptions): AsyncGenerator<Member[], void>;
@@ -64,57 +75,84 @@ export class Dayfly {
 }
 
 export interface Options extends Omit<CallOptions, "signal"> {
-  /** A callback is called before every attempt, so it should cache. */
+  /**
+   * An access token, or a callback that returns one. The callback runs before every attempt, so it
+   * should cache the token.
+   */
   token?: string | (() => string | undefined | Promise<string | undefined>);
-  /** `dayfly-authorization` leaves `authorization` to AWS's signature. */
+  /**
+   * The header that carries the access token. Use `dayfly-authorization` when `authorization`
+   * carries an AWS signature.
+   */
   tokenHeader?: "authorization" | "dayfly-authorization";
   headers?: Record<string, string>;
   fetch?: (url: string, init: RequestInit) => Promise<Response>;
-  /** For one attempt. Default: 10,000. */
+  /** Timeout for one attempt. Default: 10,000. */
   timeoutMs?: number;
-  /** If false, writes have no idempotency key and are not retried in doubt. */
+  /**
+   * If false, writes carry no idempotency key and are not retried when their outcome is unknown.
+   */
   idempotency?: boolean;
-  /** From `session.export()`. If false, requests do not wait for earlier writes. */
+  /**
+   * A session token from `session.export()`. If false, the client does not guarantee
+   * read-your-writes.
+   */
   session?: string | false;
   /**
    * How long the session waits for writes that may be either delayed or lost, before one call fails
    * with `session_lost`. Default: 20,000. With `Infinity` it waits indefinitely.
    */
   lossTimeoutMs?: number;
-  /** Accepts reads from a replica that is still being filled. */
+  /**
+   * Accepts reads from a replica that is still bootstrapping, or a view that is still backfilling.
+   */
   acceptIncomplete?: boolean;
-  /** Reads a number as a `JsonNumber` where JavaScript would write it differently. */
+  /** Parses a number as a `JsonNumber` if JavaScript would change its text, as with `1.0`. */
   exactNumbers?: boolean;
 }
 
 export interface CallOptions {
   signal?: AbortSignal;
-  /** For all attempts together; for a watch, for each reconnection. Default: 30,000. May be `Infinity`. */
+  /**
+   * Time limit for the whole call including retries, or for each reconnection of a watch. Default:
+   * 30,000. May be `Infinity`.
+   */
   deadlineMs?: number;
-  /** Called with each failure that may be retried. */
+  /** Called with each retryable error. */
   onRetry?: (error: DayflyError) => void;
 }
 
 export interface WatchOptions extends CallOptions {
-  /** A stream that is silent for so long moves to the next URL. Default: 20,000. */
+  /**
+   * The watch fails over to the next URL if its stream is silent for this long. Default: 20,000.
+   */
   silenceMs?: number;
 }
 
 export interface WriteOptions extends CallOptions {
-  /** Your own key, or false for none. Default: a random one. */
+  /** Your own idempotency key, or false to send none. By default the client generates one. */
   idempotencyKey?: string | false;
-  /** From a read: removes only what that read saw. An explicit undefined is refused. */
+  /**
+   * The `observed` token of an earlier read. Limits a removal to the writes that this read saw.
+   * Passing undefined explicitly throws a `TypeError`.
+   */
   observed?: string;
 }
 
 export interface Expiry {
-  /** In seconds; null is for ever. */
+  /** TTL in seconds. Null means that the value never expires. */
   expiresIn?: number | null;
-  /** In milliseconds since 1970; null is for ever. */
+  /**
+   * Expiry time as a `Date` or in milliseconds since the Unix epoch. Null means that the value
+   * never expires.
+   */
   expiresAt?: number | Date | null;
 }
 
-/** Gives the new value, or nothing with `minimal`, which a token without the right `read` needs. */
+/**
+ * A write method. Resolves to the key's new value, or to undefined with `minimal: true`. An access
+ * token without the `read` right must use `minimal`.
+ */
 export interface Write<Arguments extends unknown[], V> {
   (...all: [...Arguments, options?: WriteOptions & Expiry & { minimal?: false }]): Promise<V>;
   (...all: [...Required<Arguments>, options: WriteOptions & Expiry & { minimal: true }]): Promise<undefined>;
@@ -123,12 +161,12 @@ export interface Write<Arguments extends unknown[], V> {
 export type Reading<V> = { value: V; exists: boolean; expiresAt?: number; observed?: string };
 
 export interface Handle<V, Goal = V> extends Key {
-  /** An absent key reads as 0, [], {}, false or null. */
+  /** Returns the value. A missing key reads as its type's empty value: 0, [], {}, false or null. */
   get(options?: CallOptions): Promise<V>;
   read(options?: CallOptions): Promise<Reading<V>>;
-  /** Waits for a counter to reach the goal, a set to contain it, a register or flag to equal it. */
+  /** Waits until a counter reaches the goal, a set contains it, or a register or flag equals it. */
   until(goal: Goal, options?: CallOptions): Promise<V>;
-  /** The value now and after each change, until `break` or the signal. */
+  /** Yields the current value and then each new one, until the loop exits or the signal aborts. */
   watch(options?: WatchOptions): AsyncGenerator<V, void>;
   delete(options?: WriteOptions): Promise<void>;
 }
@@ -140,9 +178,9 @@ export interface Counter extends GrowingCounter {
   decrement: Write<[amount?: Numeric], Numeric>;
 }
 export interface BoundedCounter extends Counter {
-  /** `locked` is the part of the value that dead or stalled replicas have leased, if any. */
+  /** `locked`, if present, is the part of the value leased to dead or stalled replicas. */
   read(options?: CallOptions): Promise<Reading<Numeric> & { locked?: Numeric }>;
-  /** Frees that part. If its holder still lives, it may be taken twice. */
+  /** Releases the locked amount. If the lease holder is still alive, it may be spent twice. */
   unlock: Write<[], Numeric>;
 }
 export interface GrowingSet<T> extends Handle<T[]> {
@@ -162,7 +200,7 @@ export interface FieldMap extends Handle<Fields, never> {
   update: Write<[fields: Record<string, FieldOperation>], Fields>;
   remove: Write<[names: readonly string[]], Fields>;
   fields(names: readonly string[], options?: CallOptions): Promise<Fields>;
-  /** The fields with the greatest numbers. */
+  /** Returns the `count` fields with the largest numeric values. */
   top(count: number, options?: CallOptions): Promise<{ field: string; type: Type; value: Numeric }[]>;
 }
 export interface Pair extends Handle<Sides, never> {
@@ -172,21 +210,24 @@ export interface Pair extends Handle<Sides, never> {
 
 export interface Defined<D> {
   readonly name: string;
-  /** Replaces the definition. The same one again changes nothing. */
+  /** Creates or replaces the definition. Repeating the current definition has no effect. */
   define(definition: D, options?: Omit<WriteOptions, "observed">): Promise<void>;
   delete(options?: Omit<WriteOptions, "observed">): Promise<void>;
 }
-/** Reading one that is not defined fails with `no_such_view`. */
+/** A view handle. Reading an undefined view fails with `no_such_view`. */
 export interface View<V> extends Defined<Query> {
   get(options?: CallOptions): Promise<V>;
-  /** Only with `acceptIncomplete` is a view read while it is `filling`. */
+  /**
+   * `filling` is true while the view is backfilling. Without `acceptIncomplete`, the call waits
+   * until the backfill is done.
+   */
   read(options?: CallOptions): Promise<{ value: V; filling: boolean }>;
-  /** Waits for the value to reach a number, or to contain these rows. */
+  /** Waits until the value reaches the given number or contains the given rows. */
   until(goal: NonNullable<V>, options?: CallOptions): Promise<V>;
   watch(options?: WatchOptions): AsyncGenerator<V, void>;
 }
 export interface Trigger extends Defined<TriggerDefinition> {
-  /** Fails with `no_such_trigger` if it is not defined. */
+  /** Returns the trigger's status, or fails with `no_such_trigger` if it is not defined. */
   get(options?: CallOptions): Promise<TriggerStatus>;
 }
 
@@ -214,20 +255,23 @@ export type TriggerDefinition = { when: (Key | { view: string }) & { until: Json
 );
 export interface TriggerStatus {
   trigger: string;
-  /** The same in every repetition of its call. */
+  /** Stays the same when the trigger's call is retried, so the receiver can deduplicate. */
   id: string;
   state: "waiting" | "running" | "retrying" | "done";
   attempts: number;
   error?: string;
-  /** As the HTTP API spells it. */
+  /** The definition in the JSON format of the HTTP API. */
   definition: { [name: string]: Json };
 }
 
-/** The writes that this client's requests wait for, at the 16 most recently used writers. */
+/**
+ * Provides read-your-writes: a replica serves this client only once it has the writes recorded
+ * here. Covers the 16 most recently used writers.
+ */
 export interface Session {
-  /** Fit for a cookie; empty before the first write. */
+  /** Returns the session token, which is safe to put in a cookie. Empty before the first write. */
   export(): string;
-  /** Joins another client's session into this one. */
+  /** Merges another client's session token into this session. */
   import(token: string): void;
   clear(): void;
 }
@@ -235,28 +279,34 @@ export interface Session {
 export class DayflyError extends Error {
   constructor(code: string, message: string, details?: { status?: number; cause?: unknown });
   /**
-   * A code of the HTTP API, or `unreachable`, `timeout`, `aborted`, `incomplete`, `bad_answer`,
-   * `session_lost`, `client_error`, `value_unread`.
+   * An error code of the HTTP API, or one of the client's own: `unreachable`, `timeout`, `aborted`,
+   * `incomplete`, `bad_answer`, `session_lost`, `client_error`, `value_unread`.
    */
   code: string;
   status: number | undefined;
-  /** `refused`: this call wrote nothing. `unknown`: it may have. */
+  /** `refused`: the call wrote nothing. `unknown`: the write may have been applied. */
   outcome: "refused" | "unknown";
-  /** With this key the write may be repeated within a day. */
+  /**
+   * Pass this key to retry the write safely: within five minutes if the client generated it, or
+   * within a day if you supplied it.
+   */
   idempotencyKey: string | undefined;
 }
 
-/** A number that keeps its written form, such as `1.0`. */
+/** A number that preserves its exact JSON text, such as `1.0`. */
 export class JsonNumber {
   constructor(text: string);
   readonly text: string;
 }
-/** As `JSON.parse`, but integers beyond 2^53 - 1 become bigints. */
+/** Like `JSON.parse`, but integers beyond 2^53 - 1 become bigints. */
 export function parse(text: string, options?: { exactNumbers?: boolean }): Json;
-/** As `JSON.stringify`, but with bigints, and a `TypeError` for NaN, a Map and the like. */
+/**
+ * Like `JSON.stringify`, but supports bigints and throws a `TypeError` for values that JSON cannot
+ * represent, such as NaN or a Map.
+ */
 export function stringify(value: unknown): string;
 
-/** Read as a bigint only beyond 2^53 - 1. */
+/** Integers are returned as bigints only if they are beyond 2^53 - 1. */
 export type Numeric = number | bigint;
 export type Json = null | boolean | string | Numeric | JsonNumber | readonly Json[] | { [name: string]: Json };
 export type Fields = { [name: string]: Partial<Values> };
@@ -285,10 +335,13 @@ export type Key = { readonly type: Type; readonly key: string };
 export type ValueOf<K extends Key> = K extends { get(): Promise<infer V> } ? V : Values[K["type"]];
 export type Entry<T extends Type = Type> = { [U in T]: { type: U; key: string; value: Values[U] } }[T];
 export type Page<T extends Type = Type> = { values: Entry<T>[]; next?: string };
-/** `limit` is the size of a page, `after` the `next` of the page before; `top` asks for the greatest numbers. */
+/**
+ * Selects keys for a listing. `limit` is the page size, `after` is the previous page's `next`
+ * cursor, and `top` selects that many keys with the largest numeric values.
+ */
 export type Filter<T extends Type = Type> = { prefix?: string; type?: T; limit?: number; after?: string; top?: number };
 
-/** Of the types that can be fields of a map or sides of a pair. */
+/** An operation on a map field or on one side of a pair. */
 export type FieldOperation = Expiry &
   (
     | { type: "gcounter" | "pncounter" | "lexcounter"; increment: Numeric }
@@ -316,7 +369,10 @@ export interface Member {
   zone: string;
   awake_until: number;
   incarnation: number;
-  /** Whether the answering replica has all that this member last announced; absent if unknown. */
+  /**
+   * Whether the responding replica has all the state that this member last announced. Absent if
+   * unknown.
+   */
   agrees?: boolean;
 }
 

@@ -1,5 +1,6 @@
-// The same with bounded counters. A device shows an ad only if it could take one from the ad's budget, so none is
-// shown too often. The price is a lease through the broker for each impression.
+// The advertisement counter with bounded counters. A device shows an ad only after decrementing the
+// ad's budget, so no ad exceeds its limit. The cost is one counter lease through the broker per
+// impression.
 
 import { ADS, BOUND, db, prefix, run, withdraw } from "./campaign.js";
 
@@ -7,7 +8,8 @@ const budget = (ad) => `${prefix}budget/${ad}`;
 
 for (const ad of ADS) {
   await db.bcounter(budget(ad)).increment(BOUND);
-  // The bound of a counter is "at least"; that of a minimum is "at most".
+  // `until` on a counter means "at least". On a `min` view it means "at most", which is needed
+  // here.
   await db.view(budget(ad)).define({ from: { type: "bcounter", key: budget(ad) }, steps: [{ min: "" }] });
   await withdraw(ad, { view: budget(ad), until: 0 });
 }

@@ -1,17 +1,18 @@
-// What both variants share: ads, contracts, and the view of the ads to show.
+// Setup shared by both variants: the ads, their contracts, and a view of the ads to show.
 
 import { Dayfly } from "dayfly";
 
-/** How often an ad is to be shown. */
+/** The target number of impressions per ad. */
 export const BOUND = 10;
 export const ADS = ["bikes", "books", "shoes", "tea"];
-/** All keys and views of a run begin with this. */
+/** The prefix of all keys and views created by this run. */
 export const prefix = `campaign/${crypto.randomUUID()}/`;
 
 const urls = process.argv.length > 2 ? process.argv.slice(2) : Array(3).fill("http://127.0.0.1:8080");
 export const db = new Dayfly(urls);
 
-// An ad is shown if it has a contract, and tea has none. In a twopset nothing can bring a withdrawn ad back.
+// Only ads with a contract are shown, and "tea" has none. Removal from a twopset is final, so a
+// withdrawn ad cannot come back.
 await db.twopset(`${prefix}ads`).add(ADS);
 await db.gset(`${prefix}contracts`).add(["bikes", "books", "shoes"].map((ad) => ({ ad, payer: `${ad} & co` })));
 await db.view(`${prefix}to-show`).define({
@@ -27,7 +28,10 @@ await db.view(`${prefix}to-show`).define({
 export const withdraw = (ad, when) =>
   db.trigger(prefix + ad).define({ when, write: [{ type: "twopset", key: `${prefix}ads`, remove: [ad] }] });
 
-/** Runs a device at each URL until no ad is left. `show(device, ad)` tells whether the ad was shown. */
+/**
+ * Simulates one device per URL until no ad is left. `show(device, ad)` returns whether the ad was
+ * shown.
+ */
 export async function run(show) {
   const shown = Object.fromEntries(ADS.map((ad) => [ad, 0]));
   async function browse(url) {
@@ -40,7 +44,7 @@ export async function run(show) {
   await Promise.all(urls.map(browse));
   for (const ad of ADS) console.log(`${ad}: shown ${shown[ad]} times`);
 
-  // A cluster has room for 256 views.
+  // Clean up, because a cluster allows at most 256 views.
   for await (const { trigger } of db.triggers()) if (trigger.startsWith(prefix)) await db.trigger(trigger).delete();
   for await (const { view } of db.views()) if (view.startsWith(prefix)) await db.view(view).delete();
   for await (const { type, key } of db.keys({ prefix })) await db[type](key).delete();

@@ -1,5 +1,6 @@
-// Lasp's advertisement counter. Devices count what they show and ask nobody; a trigger withdraws an ad at its bound.
-// So each ad is shown at least that often, and some more times while the withdrawal is on its way.
+// Lasp's advertisement counter. Devices count impressions without coordination, and a trigger
+// withdraws an ad when it reaches its limit. An ad can exceed the limit slightly while the
+// withdrawal propagates.
 
 import { ADS, BOUND, prefix, run, withdraw } from "./campaign.js";
 

@@ -1,4 +1,5 @@
-// One cart on two devices. Checking out removes what was paid for, and keeps what was added meanwhile.
+// One cart shared by two devices. Checkout removes the items that were paid for and keeps items
+// added concurrently.
 
 import { Dayfly } from "dayfly";
 
@@ -18,13 +19,13 @@ const describe = (cart) =>
 await put(phone, "apples", 3);
 const { value, observed } = await phone.map(key).read();
 
-// While the phone pays, the laptop goes on shopping.
+// While the phone checks out, the laptop adds more items.
 await put(laptop, "apples", 2);
 await put(laptop, "pears", 4);
 
 await phone.map(key).delete({ observed });
 console.log(`paid: ${describe(value)}`);
 
-// With the phone's session the laptop sees the checkout at any replica.
+// Importing the phone's session guarantees that the laptop sees the checkout at any replica.
 laptop.session.import(phone.session.export());
 console.log(`left: ${describe(await laptop.map(key).get())}`);

@@ -1,4 +1,5 @@
-"""A feature flag that running services follow. If it is switched on and off at the same time, a dwflag ends up off."""
+"""A feature flag that running services watch. In a dwflag, disable wins over a concurrent enable.
+"""
 
 import argparse
 import os

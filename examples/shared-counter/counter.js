@@ -1,4 +1,5 @@
-// A function on Lambda and an application on Spin count together. They share only a broker and a cluster name.
+// A Lambda function and a Spin application increment the same counter. They share only a broker and
+// a cluster name.
 
 import { Dayfly } from "dayfly";
 
@@ -13,6 +14,7 @@ const counters = [lambda.gcounter("visits"), spin.gcounter("visits")];
 const before = Math.max(...(await Promise.all(counters.map((counter) => counter.get()))));
 for (let round = 0; round < 5; round++) await Promise.all(counters.map((counter) => counter.increment()));
 
-// Both wait at the same time: only an instance that is awake can hand on what the other has missed.
+// Wait on both concurrently: a replica can send writes that the other missed only while it is
+// awake.
 const [atLambda, atSpin] = await Promise.all(counters.map((counter) => counter.until(before + 10)));
 console.log(`Lambda reads ${atLambda}, Spin reads ${atSpin}`);

@@ -1,4 +1,4 @@
-"""Runs an installed program, and has it do the main job."""
+"""Helpers that run an installed `dayfly` binary and check that a write replicates."""
 
 import json
 import os
@@ -29,7 +29,7 @@ def run(*command: str | Path, **options: Any) -> str:
 
 @contextmanager
 def serving(command: Command) -> Iterator[str]:
-    """The URL of a server that gets no variables but PATH. It must end in good order on SIGTERM."""
+    """Starts a server with only PATH set and yields its URL. It must exit cleanly on SIGTERM."""
     with subprocess.Popen(
         command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, env={"PATH": os.environ["PATH"]}
     ) as process:
@@ -44,11 +44,11 @@ def serving(command: Command) -> Iterator[str]:
                 process.communicate(timeout=60)
             finally:
                 process.kill()
-    assert process.returncode == 0, f"{command} ended with {process.returncode}"
+    assert process.returncode == 0, f"{command} exited with {process.returncode}"
 
 
 def replicas(url: str) -> list[str]:
-    """Two replicas of `dayfly up`."""
+    """Returns the URLs of two replicas of `dayfly up`."""
     return [f"{url}/replicas/local-1", f"{url}/replicas/local-3"]
 
 

@@ -1,4 +1,7 @@
-"""The image, alone and as compose.yaml runs it. Containers share the machine's network, and listen on loopback."""
+"""Tests the container image, standalone and as configured in compose.yaml.
+
+Containers share the host's network and listen on loopback.
+"""
 
 import json
 import os
@@ -32,7 +35,7 @@ def unpack(bundle: Path, service: dict[str, Any]) -> Path:
     process["terminal"] = False
     config["root"]["readonly"] = service.get("read_only", False)
     for volume in service.get("volumes", []):
-        # A new volume has the content and the owner of the image's folder.
+        # A new volume inherits the contents and owner of the directory in the image.
         path = target(volume)
         config["mounts"].append({"destination": path, "source": f"{root}{path}", "options": ["bind", "rw"]})
     linux["namespaces"].remove({"type": "network"})
@@ -60,7 +63,7 @@ def chroot(bundle: Path) -> Command:
 
 @pytest.fixture
 def runtime(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Runtime:
-    """runc, or chroot where the tests themselves run in a container that permits no other."""
+    """Returns runc, or chroot if the tests run in a container that forbids nested containers."""
     probe = subprocess.run(
         runc(unpack(tmp_path / "probe", {"command": ["--version"]})), input="", capture_output=True, text=True
     )

@@ -1,4 +1,4 @@
-"""The Debian package, the wheels and the npm tarballs, each installed where there is nothing else."""
+"""Installs the Debian package, the wheels and the npm tarballs, each into a clean environment."""
 
 import os
 import sys

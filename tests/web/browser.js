@@ -7,7 +7,7 @@ import { eventually, PATIENCE_MS, serve, setting } from "../../clients/js/test/s
 
 export const ROOT = fileURLToPath(new URL("../..", import.meta.url));
 
-/** Gives a function that opens a page. Its `faults` are uncaught errors and violations of the page's policy. */
+/** Returns a function that opens a page. Its `faults` collects uncaught errors and CSP violations. */
 export async function browse(t) {
   const browser = await chromium.launch({ executablePath: setting("DAYFLY_TEST_CHROMIUM"), args: ["--disable-gpu"] });
   t.after(() => browser.close());

@@ -27,7 +27,7 @@ test("the cart keeps what was added during the checkout", async (t) => {
 test("the scoreboard follows the best three", async (t) => {
   const env = { ...process.env, DAYFLY_URL: (await up(t)).url };
   const script = "scoreboard/scoreboard.js";
-  const board = await start(t, node, [script], { cwd, env, ready: /top: nobody/ });
+  const board = await start(t, node, [script], { cwd, env, ready: /top: no scores yet/ });
   for (const result of ["anna 30", "ben 10", "anna 5", "cleo 20", "dan 40"])
     await run(node, [script, ...result.split(" ")], env);
   await eventually(() => assert.match(board.output, /top: dan 40, anna 30, cleo 20\n$/));
@@ -74,7 +74,7 @@ test("the quickstart has the presence page as it is tested", async () => {
 
 test("Lambda and Spin share a counter", async (t) => {
   const [broker, cluster] = [setting("DAYFLY_TEST_BROKER"), clusterName()];
-  // On SIGINT a platform also ends the processes that it has started.
+  // On SIGINT a platform also stops the processes that it has started.
   const platform = (name, args, options) =>
     start(t, join(dirname(setting("DAYFLY")), name), args, { stop: "SIGINT", ...options });
   const lambda = await platform(

@@ -23,7 +23,7 @@ test("the page", async (t) => {
 
   await t.test("shows members, traffic and cost", async () => {
     await shows(page, "#members td:first-child", "local-1|local-2|local-3");
-    await shows(page, "#agreement", "3 of 3 awake agree");
+    await shows(page, "#agreement", "3 of 3 awake members agree");
     await shows(page, "#traffic", /Requests(?!0\/)[\d.]+\/s.*\$1\.08 for 3 awake/);
   });
 
@@ -32,7 +32,7 @@ test("the page", async (t) => {
     const members = [true, false, undefined].map((agrees, at) => ({ name: `m${at}`, state: "awake", agrees }));
     await page.route("**/v1/members", (route) => route.fulfill({ json: { members } }));
     await shows(page, "#members td:last-child", "agrees|differs|unknown");
-    await shows(page, "#agreement", "1 of 3 awake agree");
+    await shows(page, "#agreement", "1 of 3 awake members agree");
     await page.unrouteAll({ behavior: "wait" });
   });
 
@@ -61,7 +61,7 @@ test("the page", async (t) => {
 
   await t.test("explains bad input", async () => {
     await apply(page, "orset", "bad", "add", "anna");
-    await shows(page, "#editor-error", /not JSON. An example/);
+    await shows(page, "#editor-error", /not valid JSON. Example/);
     await apply(page, "gcounter", "bad", "increment", "-1");
     await shows(page, "#editor-error", /operation 0/);
     await apply(page, "bcounter", "..", "decrement", "2");
@@ -73,7 +73,7 @@ test("the page", async (t) => {
     page.once("dialog", (dialog) => (asked.push(dialog.message()), dialog.accept()));
     await apply(page, "bcounter", "..", "unlock");
     await shows(page, "#done", "Applied.");
-    assert.match(asked.join(), /taken twice/);
+    assert.match(asked.join(), /spent twice/);
   });
 
   await t.test("sets and shows an expiry", async () => {
@@ -150,14 +150,14 @@ test("the page", async (t) => {
     await logIn("wrong");
     await shows(page, "#login-error", /token/);
     await logIn(makeToken("--may", "read,write", "--prefix", "mine"));
-    await shows(page, "#warnings", /right admin/);
+    await shows(page, "#warnings", /admin right/);
     await apply(page, "gcounter", "mine", "increment", "7");
     await shows(page, "#value", "7");
     await page.click("#forget");
     await logIn(makeToken("--may", "read,admin"));
     await shows(page, "#keys bdi", "mine");
     await shows(page, "#traffic", /Broker frames[\d.]+\/s[1-9]/);
-    await shows(page, "#agreement", "2 of 2 awake agree");
+    await shows(page, "#agreement", "2 of 2 awake members agree");
   });
 
   assert.deepEqual(open.faults, []);

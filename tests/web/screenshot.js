@@ -1,4 +1,4 @@
-// Makes docs/guides/console.png.
+// Generates docs/guides/console.png.
 
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";

@@ -18,7 +18,7 @@ import { watch, WATCH_OPTIONS } from "./watch.js";
 const CONNECTION_OPTIONS = ["token", "tokenHeader", "headers", "fetch", "timeoutMs", "deadlineMs", "onRetry"];
 const DATA_OPTIONS = ["idempotency", "session", "lossTimeoutMs", "acceptIncomplete", "exactNumbers"];
 
-/** A client of one cluster. index.d.ts documents its methods. */
+/** A client for one Dayfly cluster. Its methods are documented in index.d.ts. */
 export class Dayfly {
   #transport;
 
@@ -122,7 +122,8 @@ export class Dayfly {
 
   async #get(path, filter = {}, options = {}) {
     checkOptions(options, CALL_OPTIONS);
-    // These are most needed from a replica that lags.
+    // Status and membership are most useful when a replica lags, so these requests do not wait for
+    // the session's writes.
     const admin = path === "/v1/status" || path === "/v1/members";
     const { json } = await this.#transport.send({ path: path + query(filter), admin }, options);
     for (const entry of json.values?.filter((it) => it.too_large) ?? []) {

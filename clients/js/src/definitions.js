@@ -1,4 +1,4 @@
-// Handles of views and triggers. Like those of keys, they hold no data.
+// Handles for views and triggers. Like key handles, they cache no data.
 
 import { checkOptions } from "./error.js";
 import { isObject, toWire } from "./handles.js";

@@ -1,4 +1,4 @@
-/** A request that failed. Wrong arguments give a `TypeError` instead, before anything is sent. */
+/** A failed request. Invalid arguments throw a `TypeError` instead, before anything is sent. */
 export class DayflyError extends Error {
   name = "DayflyError";
   /** @type {"refused" | "unknown"} */
@@ -14,22 +14,22 @@ export class DayflyError extends Error {
   }
 }
 
-/** The error in an answer, which may also come from a proxy or a platform. */
+/** Builds an error from a response, which may come from a proxy or platform rather than Dayfly. */
 export function errorOf(url, status, text) {
   try {
     const { code, message } = JSON.parse(text).error;
     if (typeof code === "string") return new DayflyError(code, message, { status });
   } catch {
-    // Reported below, with the beginning of the text.
+    // Not a Dayfly error body. It is reported below with the start of the text.
   }
-  return new DayflyError("bad_answer", `${url} gave an unexpected answer: ${status} ${text.slice(0, 200)}`, { status });
+  return new DayflyError("bad_answer", `unexpected response from ${url}: ${status} ${text.slice(0, 200)}`, { status });
 }
 
-/** A misspelt option, such as `expires_in`, would otherwise be ignored. */
+/** Rejects unknown options, so that a misspelling such as `expires_in` is not silently ignored. */
 export function checkOptions(options, names) {
   if (typeof options !== "object" || options === null) throw new TypeError("options must be an object");
   for (const [name, value] of Object.entries(options)) {
-    if (!names.includes(name)) throw new TypeError(`unknown option ${name}; there are ${names.join(", ")}`);
+    if (!names.includes(name)) throw new TypeError(`unknown option ${name}; valid options are ${names.join(", ")}`);
     if (name.endsWith("Ms") && value !== undefined && !(typeof value === "number" && value > 0)) {
       throw new TypeError(`${name} must be a number above 0`);
     }

@@ -1,4 +1,7 @@
-/** Parses server-sent events (HTML standard, section 9.2.6) from bytes that may be cut anywhere. */
+/**
+ * An incremental parser for server-sent events (HTML standard, section 9.2.6). Chunks may be split
+ * at any byte.
+ */
 export class EventParser {
   #decoder = new TextDecoder();
   #line = "";

@@ -1,4 +1,4 @@
-// A handle names one key and has the operations of its type. It holds no data.
+// A handle refers to one key and exposes the operations of its type. It caches no data.
 
 import { checkOptions, DayflyError } from "./error.js";
 import { stringify } from "./json.js";
@@ -6,7 +6,7 @@ import { readRest, readWhole } from "./pages.js";
 import { CALL_OPTIONS, segment, WRITE_OPTIONS } from "./transport.js";
 import { watch, WATCH_OPTIONS } from "./watch.js";
 
-/** The context of a read that saw nothing. An answer 404 has none. */
+/** The causal context of a read that observed nothing. Used for 404 responses, which carry none. */
 const NOTHING_OBSERVED = "01-01-";
 
 class Handle {
@@ -14,7 +14,7 @@ class Handle {
   #path;
   #empty;
 
-  /** `empty` makes the value of a key that does not exist. */
+  /** `empty` returns the value to report for a missing key. */
   constructor(transport, type, key, empty) {
     this.type = type;
     this.key = key;
@@ -63,7 +63,7 @@ class Handle {
     try {
       await readRest(this.#transport, this.#path, json, {}, { signal: options.signal, deadlineMs: options.deadlineMs });
     } catch (cause) {
-      const message = `the write was applied, but its value was not read: ${cause}`;
+      const message = `the write was applied, but reading the new value failed: ${cause}`;
       throw Object.assign(new DayflyError("value_unread", message, { cause }), { outcome: "unknown" });
     }
     return minimal ? undefined : this.#value(json);
@@ -148,13 +148,15 @@ export class Pair extends Handle {
   }
 }
 
-/** An operation as the HTTP API spells it. The server checks the rest. */
+/**
+ * Converts an operation to the JSON format of the HTTP API. Other validation is left to the server.
+ */
 export function toWire(operation) {
   if (!isObject(operation)) throw new TypeError("an operation must be an object");
   const { expiresIn, expiresAt, ...wire } = operation;
   const amount = wire.increment ?? wire.decrement;
   if (Number.isInteger(amount) && !Number.isSafeInteger(amount)) {
-    throw new TypeError(`${amount} may have been rounded; give a bigint`);
+    throw new TypeError(`${amount} is not a safe integer and may have been rounded; pass a bigint`);
   }
   if (isObject(wire.update)) {
     wire.update = Object.fromEntries(Object.entries(wire.update).map(([name, field]) => [name, toWire(field)]));

@@ -1,12 +1,12 @@
-// JSON that never rounds an integer.
+// JSON parsing and serialization without rounding large integers.
 
 const NUMBER = /^-?(0|[1-9]\d*)(\.\d+)?([eE][+-]?\d+)?$/;
-/** The tokens of valid JSON, without commas and colons. */
+/** Matches the tokens of valid JSON, except commas and colons. */
 const TOKENS = /"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{}]|[\w.+-]+/g;
-/** The server's limit. It also stops cycles. */
+/** The server's nesting limit. Enforcing it here also catches cyclic values. */
 const DEPTH_MAX = 64;
 
-/** A number that keeps its written form: in a set, `1.0` and `1` are two elements. */
+/** A number that preserves its exact JSON text. In a set, `1.0` and `1` are distinct elements. */
 export class JsonNumber {
   constructor(text) {
     if (!NUMBER.test(text)) throw new TypeError(`${text} is not a JSON number`);
@@ -42,13 +42,13 @@ export function parse(text, { exactNumbers = false } = {}) {
   return next();
 }
 
-/** Refuses what `JSON.stringify` would turn into `null` or `{}`. */
+/** Serializes a value. Throws on values that `JSON.stringify` would turn into `null` or `{}`. */
 export function stringify(value) {
   return write(value, 0);
 }
 
 function write(value, depth) {
-  if (depth > DEPTH_MAX) throw new TypeError(`a value contains itself or nests more than ${DEPTH_MAX} deep`);
+  if (depth > DEPTH_MAX) throw new TypeError(`the value is cyclic or nested more than ${DEPTH_MAX} levels deep`);
   if (typeof value === "bigint" || value instanceof JsonNumber) return String(value);
   if (value === null || ["string", "boolean"].includes(typeof value) || Number.isFinite(value)) {
     return JSON.stringify(value);

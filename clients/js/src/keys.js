@@ -1,8 +1,11 @@
-// Sequenced idempotency keys: a client id and a number. A replica keeps only the last key of each
-// id, so each write that is under way has an id of its own, which the next write uses again.
+// Sequenced idempotency keys, made of a client id and a sequence number. A replica stores only the
+// latest key per id, so each in-flight write needs a separate id. Later writes reuse the id.
 
 export const SEQUENCED = "dayfly-seq:";
-/** An id that was idle for longer is dropped, in case the process was restored from a snapshot. */
+/**
+ * Ids idle for longer than this are discarded, since the process may have been restored from a
+ * snapshot and share them with a copy of itself.
+ */
 const IDLE_MAX_MS = 10_000;
 
 export class KeySource {
@@ -10,7 +13,8 @@ export class KeySource {
   #idle = [];
 
   /**
-   * The key for a new write. Call `release` only if that succeeded without a repeated attempt.
+   * Returns the key for a new write. Call `release` only if the write succeeded without being
+   * retried after an unknown outcome.
    * @returns {{key: string, release: () => void}}
    */
   take() {
@@ -21,7 +25,7 @@ export class KeySource {
   }
 }
 
-/** Pages served by plain HTTP have no `crypto.randomUUID`. */
+/** Avoids `crypto.randomUUID`, which is unavailable in pages served over plain HTTP. */
 function randomId() {
   return Array.from(crypto.getRandomValues(new Uint8Array(12)), (byte) => byte.toString(16).padStart(2, "0")).join("");
 }

@@ -10,7 +10,7 @@ const CONFIRM_MS = 1000;
 const SURVEY_EVERY_MS = 500;
 /** A frozen replica must not use up the deadline of the call that runs the survey. */
 const SURVEY_TIMEOUT_MS = 2000;
-/** The most requests to members by name. Beyond that, the loss timeout decides. */
+/** Maximum number of members to probe by name. With more candidates, the loss timeout decides. */
 const MEMBER_PROBES_MAX = 64;
 
 /**
@@ -19,14 +19,14 @@ const MEMBER_PROBES_MAX = 64;
  * One GET request, within the deadline of the current call.
  */
 
-/** Requests a result that has no error if the replica has the writes of the token. */
+/** Checks whether a replica has a session token's writes. If it does, the result has no error. */
 export function probe(
   /** @type {Get} */ get,
   /** @type {string} */ url,
   /** @type {string} */ token,
   limitMs = Infinity,
 ) {
-  // Every access token may read this path. The condition saves the transfer of the document.
+  // Any access token may read this path, and `if-none-match` avoids transferring the document.
   return get(url, "/v1/openapi.json", { "dayfly-after": token, "if-none-match": "*" }, limitMs);
 }
 
@@ -145,7 +145,7 @@ export class LossDetector {
  * @param {{isBehind: boolean, isPartial: boolean}} survey
  */
 async function isUpToDate(get, url, survey) {
-  // Only a replica that is in a repair fails to satisfy the empty token.
+  // A replica rejects the empty session token only while a repair is in progress.
   const { error, headers, isDown } = await probe(get, url, EMPTY_TOKEN, SURVEY_TIMEOUT_MS);
   if (error || isBootstrapping(headers)) {
     survey.isBehind ||= error?.code === "not_yet" || isBootstrapping(headers);

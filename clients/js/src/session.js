@@ -1,18 +1,19 @@
-// A token is hex: 01, then a writer id of 16 bytes and a sequence number for each writer, ascending by id.
-// A number is one byte up to 250, or else fb, fc or fd and then 2, 4 or 8 bytes, little-endian.
+// A session token is hex: 01, then a 16-byte writer id and a sequence number per writer, sorted by
+// id. A number up to 250 is one byte. A larger one is fb, fc or fd, followed by 2, 4 or 8
+// little-endian bytes.
 
-/** The server refuses tokens with more writers. */
+/** The server rejects session tokens with more writers than this. */
 const WRITERS_MAX = 16;
 export const EMPTY_TOKEN = "01";
 const ENTRIES = /(.{32})(fb.{4}|fc.{8}|fd.{16}|[^f].|f[\da])/gy;
 
-/** The writes of a client, which a replica must have seen before it answers. */
+/** Tracks a client's writes. A replica must have applied them before it serves that client. */
 export class Session {
   /** Sequence numbers by writer id, the most recently used last. */
   #writers = new Map();
   /** The replica that acknowledged a writer's last write; absent for imported tokens. */
   #replicas = new Map();
-  /** A token of a later version, which only the server can join. */
+  /** A session token in an unknown (newer) format, which only the server can merge. */
   opaque = "";
 
   export() {

@@ -1,13 +1,16 @@
 import { DayflyError } from "./error.js";
 
-/** A longer timer would fire at once. */
+/** `setTimeout` fires immediately for delays longer than this. */
 const TIMER_MAX_MS = 2 ** 31 - 1;
 
-/** Limits a promise by a race, because not every `fetch` follows its signal. */
+/**
+ * Applies a timeout and an abort signal to a promise. Races them because some `fetch`
+ * implementations ignore their signal.
+ */
 export function within(ms, signal, promise) {
   let timer, abort;
   return new Promise((resolve, reject) => {
-    const expire = () => reject(new DayflyError("timeout", `no answer within ${Math.round(ms)} ms`));
+    const expire = () => reject(new DayflyError("timeout", `no response within ${Math.round(ms)} ms`));
     timer = setTimeout(expire, Math.min(ms, TIMER_MAX_MS));
     abort = () => reject(aborted(signal));
     signal?.addEventListener("abort", abort);
@@ -19,7 +22,7 @@ export function within(ms, signal, promise) {
   });
 }
 
-/** Ends early, without an error, when the signal fires. */
+/** Resolves after `ms`, or early and without an error if the signal aborts. */
 export function sleep(ms, signal) {
   return within(ms, signal, new Promise(() => {})).catch(() => {});
 }

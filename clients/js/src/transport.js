@@ -13,9 +13,9 @@ const BACKOFF_MAX_MS = 2000;
 /** How long a replica may wait for the session's writes before the client checks for a loss. */
 const SESSION_WAIT_SECONDS = 1;
 const LOST = "earlier writes of this session appear to be lost, and the session no longer waits for them";
-/** Node's codes for a request that was never sent. Browsers do not tell. */
+/** Node's error codes for a request that was never sent. Browsers do not expose the cause. */
 const NOT_SENT = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNECT_TIMEOUT"];
-/** The codes of 503 that always mean that nothing was applied. */
+/** Error codes of 503 responses that guarantee that the write was not applied. */
 const NOT_APPLIED = ["not_yet", "busy", "wrong_key", "too_many_waits", "no_rights"];
 
 /** Sends requests: failover, retries, idempotency keys and the session. */
@@ -25,12 +25,15 @@ export class Transport {
   #options;
   #losses;
   #keys = new KeySource();
-  /** A client stays with a replica until it fails, since that one has its writes already. */
+  /**
+   * Index of the URL in use. The client sticks to a replica until it fails, because that replica
+   * already has the client's writes.
+   */
   #current = 0;
 
   constructor(urls, options) {
     this.#urls = [urls].flat().map(baseUrl);
-    if (this.#urls.length === 0) throw new TypeError("give at least one URL");
+    if (this.#urls.length === 0) throw new TypeError("at least one URL is required");
     this.#options = options;
     this.session.import(options.session || "");
     this.#losses = new LossDetector(this.#urls, this.session, options.lossTimeoutMs);
@@ -40,7 +43,7 @@ export class Transport {
     return parse(text, this.#options);
   }
 
-  /** Concurrent calls that fail at one URL advance only once. */
+  /** Fails over from the URL at `index`. Concurrent failures at the same URL advance only once. */
   leave(index) {
     if (this.#current === index) this.#current = (index + 1) % this.#urls.length;
   }
@@ -95,10 +98,10 @@ export class Transport {
         if (request.write) this.session._join(header("dayfly-context"), header("dayfly-replica"));
         return { ...result, index };
       }
-      // An attempt that the deadline cut short says less than the one before it.
+      // If the deadline cut this attempt short, keep the previous error, which is more informative.
       if (!error || result.error.code !== "timeout" || limitMs === timeoutMs) error = result.error;
       const { inDoubt } = request;
-      // A key of the caller's may have been used by an earlier call, so it is never dropped.
+      // Never drop a caller-supplied key: an earlier call may already have used it.
       if (error.code === "needs_upgrade" && headers.has("idempotency-key") && !inDoubt && !options.idempotencyKey) {
         headers.delete("idempotency-key");
         continue;
@@ -107,7 +110,8 @@ export class Transport {
       finding = after && result.error.code === "not_yet" ? await this.#losses.check(get, url, after) : undefined;
       if (finding === "lost") throw new DayflyError("session_lost", LOST, { status: 503 });
       if (finding && finding !== "unknown") request.isSessionAhead = finding === "missing";
-      // A proxy may hold back even the headers of a stream until it has an event. Without an id it has one at once.
+      // A proxy may buffer a stream's headers until the first event. Without `last-event-id`, the
+      // replica sends an event immediately.
       if (error.code === "timeout") headers.delete("last-event-id");
       this.leave(index);
       index = (index + 1) % this.#urls.length;
@@ -153,14 +157,14 @@ export class Transport {
     if (request.body !== undefined) set("content-type", "application/json");
     if (!request.write) return headers;
     if ("observed" in options && !(options.observed && typeof options.observed === "string")) {
-      throw new TypeError("observed must be the string that a read gave; leave it out to remove regardless");
+      throw new TypeError("observed must be a string returned by read(); omit it to remove unconditionally");
     }
     const key = options.idempotencyKey ?? ownKey;
     if (key !== false && !(typeof key === "string" && /^(?! )[ -~]{0,254}[!-~]$/.test(key))) {
-      throw new TypeError("idempotencyKey must be false, or 1 to 255 ASCII characters without spaces at the ends");
+      throw new TypeError("idempotencyKey must be false, or 1 to 255 ASCII characters without surrounding spaces");
     }
     set("idempotency-key", key);
-    // The caller repeats a write with the key from its error.
+    // The caller may be retrying a write with the key from an earlier error.
     if (!ownKey) markRetry(headers);
     set("dayfly-observed", options.observed);
     return headers;
@@ -175,8 +179,8 @@ export class Transport {
     }
     if (signal?.aborted) throw aborted(signal);
     if (!token) return;
-    // The error of `Headers` would show the token.
-    if (!/^[!-~]+\s*$/.test(token)) throw new DayflyError("bad_token", "the token has characters that no token has");
+    // Validate here, because the error thrown by `Headers` would contain the access token.
+    if (!/^[!-~]+\s*$/.test(token)) throw new DayflyError("bad_token", "the access token contains invalid characters");
     headers.set(tokenHeader, `Bearer ${token}`);
   }
 
@@ -200,7 +204,8 @@ export class Transport {
 
   async #exchange(url, { method = "GET", path, body, ...request }, signal) {
     const fetch = this.#options.fetch ?? globalThis.fetch;
-    // With a cache, browsers queue requests for one URL behind each other, and a wait would block reads.
+    // With caching enabled, browsers serialize requests for the same URL, so a long poll would
+    // block other reads.
     const init = { method, headers: Object.fromEntries(request.headers), body, signal, cache: "no-store" };
     // Following a redirect may turn a write into a read that succeeds.
     const response = await fetch(url + path, { ...init, redirect: "manual" });
@@ -218,7 +223,7 @@ export class Transport {
     }
     const acceptIncomplete = request.write || request.admin || this.#options.acceptIncomplete;
     if (headers.get("dayfly-complete") === "false" && !acceptIncomplete) {
-      const message = `${url} is still being filled, or its view is; with acceptIncomplete it answers from what it has`;
+      const message = `${url} is still bootstrapping or backfilling the view; set acceptIncomplete to read partial data`;
       return { error: new DayflyError("incomplete", message, { status }), retry: true };
     }
     try {
@@ -229,24 +234,24 @@ export class Transport {
   }
 }
 
-/** The query of a URL, without the parameters that are undefined. */
+/** Builds a query string, omitting undefined parameters. */
 export function query(parameters) {
   const given = Object.entries(parameters).filter(([, value]) => value !== undefined);
   return given.map(([name, value], at) => `${at ? "&" : "?"}${name}=${encodeURIComponent(value)}`).join("");
 }
 
-/** The name of a key, view or trigger as a segment of a path. */
+/** Encodes the name of a key, view or trigger as a URL path segment. */
 export function segment(name) {
   if (typeof name !== "string" || name === "" || /[\ud800-\udfff]/u.test(name)) {
-    throw new TypeError("a name must be a string of well-formed Unicode, and not empty");
+    throw new TypeError("a name must be a non-empty string of well-formed Unicode");
   }
   if (name === "." || name === "..") {
-    throw new TypeError(`a URL cannot have the name "${name}"; for such a key use batch() and read()`);
+    throw new TypeError(`the name "${name}" cannot appear in a URL path; for such a key use batch() and read()`);
   }
   return encodeURIComponent(name);
 }
 
-/** How long a replica may hold its response back. */
+/** Returns how many seconds a replica may delay its response. */
 function waitSeconds(/** @type {number} */ limitMs, /** @type {unknown} */ isSessionInQuestion) {
   // Half of the limit, to distinguish a waiting replica from a frozen one.
   const half = Math.floor(limitMs / 2000);
@@ -257,7 +262,7 @@ function explain(error, { headers, inDoubt, until, isSessionAhead }) {
   if (error.code === "not_yet" && isSessionAhead && headers.has("dayfly-after")) {
     error.message = "no replica has this session's writes yet: try again, or call session.clear() to stop waiting";
   } else if (error.code === "not_yet" && until) {
-    error.message = "the value was not reached before the deadline";
+    error.message = "the value did not reach the goal before the deadline";
   } else if (error.code === "bad_context" && headers.has("dayfly-after")) {
     error.message += ". If this session is damaged, session.clear() resets it";
   }
@@ -280,7 +285,10 @@ function backoffMs(rounds) {
   return Math.min(BACKOFF_MAX_MS, BACKOFF_FIRST_MS * 2 ** (rounds - 1)) * (0.5 + Math.random() / 2);
 }
 
-/** Has replicas keep a sequenced key for their whole window, and not just for minutes. */
+/**
+ * Marks a retry, so that replicas keep its sequenced key for the full idempotency window instead of
+ * a few minutes.
+ */
 function markRetry(/** @type {Headers} */ headers) {
   if (headers.get("idempotency-key")?.startsWith(SEQUENCED)) headers.set("dayfly-retry", "true");
 }

@@ -4,11 +4,14 @@ import { CALL_OPTIONS } from "./transport.js";
 
 export const WATCH_OPTIONS = [...CALL_OPTIONS, "silenceMs"];
 
-/** A replica sends a comment every 15 seconds. One that is silent for longer is frozen or cut off. */
+/**
+ * Replicas send a keep-alive every 15 seconds, so a longer silence means that the replica is frozen
+ * or unreachable.
+ */
 const SILENCE_MS = 20_000;
 const RECONNECT_MS = 250;
 
-/** Yields `pick(answer)` at first and at each change, from whichever replica lives. */
+/** Yields `pick(body)` for the current value and each change, failing over between replicas. */
 export async function* watch(transport, path, options, pick) {
   const { signal, silenceMs = SILENCE_MS } = options;
   const headers = { accept: "text/event-stream", "last-event-id": "" };
@@ -31,7 +34,7 @@ export async function* watch(transport, path, options, pick) {
 async function* events(stream, silenceMs, signal, onBroken) {
   const reader = stream.getReader();
   const parser = new EventParser();
-  // Also closes the connection of a caller that aborts and never asks for another value.
+  // Close the connection on abort even if the caller never resumes the generator.
   const close = () => void reader.cancel().catch(() => {});
   signal?.addEventListener("abort", close);
   try {

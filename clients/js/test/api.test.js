@@ -164,7 +164,7 @@ test("a cluster", async (t) => {
     for (const key of ["", 1, "\ud800"]) assert.throws(() => db.orset(key), TypeError);
     assert.throws(() => new Dayfly(url, { timeoutMs: NaN }), /above 0/);
     await assert.rejects(db.orset("s").add(["a"], { expires_in: 1 }), /unknown option expires_in/);
-    await assert.rejects(db.gcounter("n").increment(2 ** 60), /give a bigint/);
+    await assert.rejects(db.gcounter("n").increment(2 ** 60), /pass a bigint/);
     await assert.rejects(db.gcounter("n").increment(-1), { status: 422, code: "bad_value", outcome: "refused" });
   });
 

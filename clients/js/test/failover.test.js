@@ -28,7 +28,7 @@ test("counts are exact although answers are lost and a node is killed", async (t
 
 test("counts are exact although a node thaws with requests that were repeated elsewhere", async (t) => {
   const servers = await nodes(t, 2);
-  // Without its signal a request stays open, so the frozen node does answer it later.
+  // Without its signal a request stays open, so the frozen node still handles it later.
   const requests = [];
   const stubborn = (url, init) => requests[requests.push(fetch(url, { ...init, signal: null })) - 1];
   const counter = client(servers, { timeoutMs: 1000, fetch: stubborn }).gcounter("n");

@@ -1,4 +1,4 @@
-// Answers that a healthy cluster does not give on demand.
+// Retry behaviour, tested with scripted responses that a healthy cluster would not produce.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

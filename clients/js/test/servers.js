@@ -1,4 +1,4 @@
-// Real servers for tests. Each ends with the test that started it. tests/web uses this file too.
+// Real servers for tests. Each is stopped when its test finishes. tests/web uses this file too.
 
 import { execFileSync, spawn } from "node:child_process";
 import { randomUUID } from "node:crypto";

@@ -19,7 +19,7 @@ await db.view("v").define({ from: { prefix: "" }, steps: [{ sum: "/value", group
 for await (const names of db.view<string[]>("v").watch()) names satisfies string[];
 await db.trigger("t").define({ when: { view: "v", until: 1 }, write: [{ type: "twopset", key: "s", remove: [1] }] });
 
-// @ts-expect-error: a bcounter is no field
+// @ts-expect-error: a bcounter cannot be a map field
 await db.map("m").update({ a: { type: "bcounter", increment: 1 } });
 // @ts-expect-error: a pointer begins with a slash
 await db.view("v").define({ from: { view: "w" }, steps: [{ map: "key" }] });

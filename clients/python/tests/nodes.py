@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 import httpx
 
-# For what must succeed, however loaded the machine is.
+# Timeout for operations that must succeed even on a heavily loaded machine.
 PATIENCE = 120
 
 
@@ -40,7 +40,7 @@ def node_command(*flags: str) -> list[str]:
 
 @contextmanager
 def launch(*arguments: str, listen: str = "127.0.0.1:0") -> Iterator[Node]:
-    """Runs `dayfly`, and ends it with SIGKILL."""
+    """Runs `dayfly`, and stops it with SIGKILL."""
     command = [variable("DAYFLY"), *arguments, "--json", "--listen", listen]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
         try:

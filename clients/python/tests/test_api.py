@@ -173,7 +173,7 @@ def test_a_session_sees_its_writes_at_a_replica_that_lags() -> None:
         Client(nodes[0].url) as a,
         Client(nodes[1].url) as b,
     ):
-        # So many that the sequence number takes several bytes.
+        # Enough writes that the sequence number takes several bytes.
         a.gset("s").add(range(300))
         a.gset("s").add([300])
         moved = b.with_session(a.session.export())
@@ -239,11 +239,11 @@ def test_tokens() -> None:
 
 BAD_INPUT: dict[str, Callable[[Any], object]] = {
     "at least one URL": lambda _: Client([]),
-    "has the form": lambda _: Client("127.0.0.1:8080"),
+    "must have the form": lambda _: Client("127.0.0.1:8080"),
     "deadline must": lambda _: Client(deadline=0),
     "loss_timeout must": lambda _: Client(loss_timeout=0),
     "1 to 1024 bytes": lambda db: db.orset(""),
-    "a name is a str": lambda db: db.orset(7),
+    "a name must be a str": lambda db: db.orset(7),
     "expected a list": lambda db: db.orset("bad").add("anna"),
     "unknown option: expires": lambda db: db.orset("bad").add([1], expires=3),
     "not JSON compliant": lambda db: db.maxregister("bad").set(float("nan")),

@@ -1,4 +1,4 @@
-"""Answers that real nodes cannot be made to give at will, from a scripted transport without sockets."""
+"""Retry behaviour, tested with a scripted transport for responses that are hard to provoke."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator

@@ -1,4 +1,5 @@
-// The client and its token. The token stays in memory: other programs may serve this origin later.
+// The console's client and access token. The token is kept in memory only, because another program
+// may later serve the same origin.
 
 import { Dayfly } from "../client/index.js";
 import { $, setText } from "./dom.js";
@@ -9,7 +10,8 @@ let token = "";
 export const db = new Dayfly(new URL(".", location.href), {
   token: () => token,
   deadlineMs: DEADLINE_MS,
-  // The page outlives restarts of `up`, whose new database never gets the earlier writes.
+  // The console can outlive a restart of `dayfly up`, whose new database would never have the
+  // session's earlier writes.
   session: false,
   exactNumbers: true,
   acceptIncomplete: true,
@@ -18,11 +20,13 @@ export const db = new Dayfly(new URL(".", location.href), {
 export async function fetchMetrics() {
   const headers = token ? { authorization: `Bearer ${token}` } : {};
   const response = await fetch("metrics", { headers, signal: AbortSignal.timeout(DEADLINE_MS) });
-  if (!response.ok) throw new Error(`/metrics answered ${response.status}`);
+  if (!response.ok) throw new Error(`/metrics returned status ${response.status}`);
   return response.text();
 }
 
-/** Shows an error in the element `id`, or asks for a token if that is what it takes. */
+/**
+ * Shows an error in the element `id`, or the login form if the access token is missing or invalid.
+ */
 export function report(id, error) {
   if (error.code !== "no_token" && error.code !== "bad_token") return setText(id, error.message);
   setText("login-error", token ? error.message : "");

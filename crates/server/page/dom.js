@@ -1,4 +1,4 @@
-// Data reaches the document only as text nodes.
+// DOM helpers. Database contents are only ever inserted as text nodes, never as HTML.
 
 export const $ = (id) => document.getElementById(id);
 
@@ -8,12 +8,15 @@ export function element(tag, properties, ...children) {
   return made;
 }
 
-/** Leaves equal text alone, so that a selection stays and a screen reader does not repeat it. */
+/** Skips unchanged text, to preserve the selection and keep screen readers from repeating it. */
 export function setText(id, text) {
   if ($(id).textContent !== text) $(id).textContent = text;
 }
 
-/** Keeps the children that have not changed, and so their focus. Children must be distinct. */
+/**
+ * Replaces an element's children, reusing unchanged ones so that they keep focus. Children must be
+ * distinct.
+ */
 export function setChildren(id, children) {
   const parent = $(id);
   const old = [...parent.children];

@@ -1,4 +1,5 @@
-// The open key. Batches and listings reach every key, also "." and "..", which the path of a URL cannot name.
+// The editor for the selected key. It uses batches and listings because they can address any key,
+// including "." and "..", which cannot appear in a URL path.
 
 import { parse, stringify } from "../client/index.js";
 import { db, report } from "./access.js";
@@ -29,7 +30,7 @@ const TYPES = {
 const SHOWN_CHARS_MAX = 200_000;
 const TYPING_MS = 200;
 
-// Not read back from the form, because an input drops the line breaks of a key.
+// Kept outside the form, because an input element strips line breaks from a key.
 let current = { type: "gcounter", key: "" };
 let watching, typing, written;
 let writing = false;
@@ -42,7 +43,7 @@ $("type").onchange = () => select($("type").value, current.key);
 $("operation").onchange = showArgument;
 $("editor").onsubmit = (event) => {
   event.preventDefault();
-  const warning = "Free the locked rights? If the replica that leased them still lives, they may be taken twice.";
+  const warning = "Release the locked amount? If the replica that leased it is still alive, it may be spent twice.";
   if ($("operation").value !== "unlock" || confirm(warning)) write(operation, "Applied.");
 };
 $("delete").onclick = () => {
@@ -62,14 +63,14 @@ export function open(type, key) {
   $(key ? "editor-title" : "key").focus();
 }
 
-/** Watches the open key while the page is visible. */
+/** Watches the selected key while the tab is visible. */
 export async function follow() {
   watching?.abort();
   const { signal } = (watching = new AbortController());
   const { type, key } = current;
   if (!key) return setText("value", "Choose a key, or type the name of a new one.");
   if (document.hidden) return;
-  // A key sorts before all others that it is a prefix of.
+  // A key sorts before all longer keys that start with it, so it is the first result if it exists.
   const filter = { type, prefix: key, limit: 1 };
   try {
     show(await db.page(filter, { signal, deadlineMs: Infinity }), "");
@@ -91,7 +92,7 @@ function select(type, key, delayMs = 0) {
 
 function show({ values: [first] }, state) {
   const entry = first?.key === current.key ? first : undefined;
-  const absent = entry ? "This value has more than 4 MiB. Read it with dayfly get." : "This key does not exist.";
+  const absent = entry ? "This value is larger than 4 MiB. Read it with dayfly get." : "This key does not exist.";
   const text = entry && !entry.too_large ? layOut(entry.value) : absent;
   const more = text.length - SHOWN_CHARS_MAX;
   setText("value", more > 0 ? `${text.slice(0, SHOWN_CHARS_MAX)}\n… and ${more} more characters` : text);
@@ -99,7 +100,7 @@ function show({ values: [first] }, state) {
   setText("live", [expiry, state].filter(Boolean).join(" · "));
 }
 
-/** JSON with a line for each member of what is too long for one. */
+/** Pretty-prints JSON, splitting long arrays and objects into one line per member. */
 function layOut(value, indent = "") {
   const text = stringify(value);
   if (text.length <= 60 || !"[{".includes(text[0])) return text;
@@ -132,7 +133,7 @@ function operation() {
     const argument = example ? parse(value, { exactNumbers: true }) : true;
     return { [$("operation").value]: argument, expiresIn: $("expires").valueAsNumber || undefined };
   } catch {
-    throw new Error(`The argument is not JSON. An example: ${example}`);
+    throw new Error(`The argument is not valid JSON. Example: ${example}`);
   }
 }
 

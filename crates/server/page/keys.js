@@ -3,7 +3,7 @@ import { $, element, setChildren, setText } from "./dom.js";
 import { isOpen, open } from "./editor.js";
 
 const PAGE_KEYS = 50;
-/** Where each page up to the present one begins. */
+/** The start cursor of each page up to the current one. */
 let cursors = [];
 let next;
 let loading;

@@ -1,4 +1,5 @@
-// Only the open key has a stream, and the rest is polled: a browser has six connections to a host for all its tabs.
+// Only the selected key uses a stream. Everything else is polled, because a browser allows only six
+// connections per host across all tabs.
 
 import { db, fetchMetrics, onLogin, report } from "./access.js";
 import { $, setText } from "./dom.js";
@@ -26,18 +27,18 @@ async function restart() {
 }
 
 async function refreshCluster(signal) {
-  const onRetry = (error) => setText("warnings", `No answer, so this page may be out of date. ${error.message}`);
+  const onRetry = (error) => setText("warnings", `No response; this page may be out of date. ${error.message}`);
   try {
     const status = await db.status({ signal, onRetry });
     const [members, metric] = await Promise.all([db.members({ signal }), fetchMetrics().then(parseMetrics)]);
     document.title = `${status.cluster} · Dayfly`;
-    setText("cluster", `cluster ${status.cluster} · answered by ${status.name} · version ${status.version}`);
+    setText("cluster", `cluster ${status.cluster} · served by ${status.name} · version ${status.version}`);
     setText("warnings", warnings(status, metric).join("\n"));
     showMembers(members);
     showTraffic(status, members, metric);
   } catch (error) {
     if (signal.aborted) return;
-    if (error.code === "forbidden") setText("warnings", "Members and traffic need a token with the right admin.");
+    if (error.code === "forbidden") setText("warnings", "Members and traffic require the admin right.");
     else if (error.code === "unreachable" || error.code === "timeout") onRetry(error);
     else report("warnings", error);
   }
@@ -45,10 +46,10 @@ async function refreshCluster(signal) {
 
 function warnings(status, metric) {
   return [
-    !status.complete && "This replica is still being filled, so keys may be missing.",
-    status.unstored && "This replica cannot store its state.",
-    metric("connected") === 0 && metric("members", 'state="awake"') > 0 && "There is no link to the broker.",
-    metric("blocked") > 0 && "The broker takes no messages: it is short of memory or disk.",
+    !status.complete && "This replica is still bootstrapping, so keys may be missing.",
+    status.unstored && "This replica cannot save checkpoints.",
+    metric("connected") === 0 && metric("members", 'state="awake"') > 0 && "Not connected to the broker.",
+    metric("blocked") > 0 && "The broker is blocking publishers because it is low on memory or disk space.",
     ...status.clocks_off.map(({ name, ahead_ms }) => `The clock of ${name} is off by ${ahead_ms} ms.`),
   ].filter(Boolean);
 }

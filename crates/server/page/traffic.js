@@ -11,7 +11,7 @@ const { format: number } = new Intl.NumberFormat("en", { maximumFractionDigits: 
 const rates = [];
 let previous;
 
-/** Gives a function that adds up the series of a metric, or only those with a label. */
+/** Returns a function that sums the series of a metric, optionally filtered by a label. */
 export function parseMetrics(text) {
   const series = [...text.matchAll(/^dayfly_(\w+)(.*) (\S+)$/gm)];
   return (name, label = "") =>
@@ -32,16 +32,16 @@ export function showTraffic(status, members, metric) {
   setChildren("traffic", [
     tile("Stored", bytes(status.store_bytes), `keys: ${number(status.keys)}, entries: ${number(status.entries)}`),
     ...(status.usage ? [usageTile(status.usage)] : []),
-    rateTile("Requests", "requests", number, `${number(metric("requests_total"))} in all, ${number(failed)} failed`),
-    rateTile("Broker frames", "frames", number, `${number(metric("frames_total"))} in all`),
-    rateTile("Broker traffic", "frame_bytes", bytes, `${bytes(metric("frame_bytes_total"))} in all`),
-    tile("Estimate on Lambda", `${usd(awakeUsd + requestsUsd)}/day`, cost),
+    rateTile("Requests", "requests", number, `${number(metric("requests_total"))} total, ${number(failed)} failed`),
+    rateTile("Broker frames", "frames", number, `${number(metric("frames_total"))} total`),
+    rateTile("Broker traffic", "frame_bytes", bytes, `${bytes(metric("frame_bytes_total"))} total`),
+    tile("Estimated Lambda cost", `${usd(awakeUsd + requestsUsd)}/day`, cost),
   ]);
 }
 
 function sample(metric) {
   const now = performance.now() / 1000;
-  // Totals fall when a replica ends.
+  // Totals drop when a replica exits, so clamp rates at zero.
   const rate = (name) => Math.max(0, metric(`${name}_total`) - previous.metric(`${name}_total`)) / (now - previous.now);
   if (previous) rates.push({ requests: rate("requests"), frames: rate("frames"), frame_bytes: rate("frame_bytes") });
   if (rates.length > SAMPLES_MAX) rates.shift();
@@ -74,7 +74,7 @@ function usd(amount) {
   return `$${amount.toFixed(2)}`;
 }
 
-/** How full the store is, and what fills it. */
+/** Shows how full the store is, with a breakdown by kind of content. */
 function usageTile({ data, sequenced_keys, caller_keys, writers, views, limit }) {
   const percent = Math.floor((100 * (data + sequenced_keys + writers)) / limit);
   const parts = { data, "idempotency keys": sequenced_keys + caller_keys, writers, views };

@@ -1,5 +1,8 @@
-"""What the templates' own validators do not see, or cannot without AWS's provider: names that nothing declares, declared
-ones that nothing uses, and what has to agree with other places. Run by `cargo xtask test --all`, in a Python that has hcl2."""
+"""Checks the SAM and Terraform templates for errors that their own validators miss.
+
+Finds undeclared names, unused declarations, and values that must match other files, without needing
+the AWS provider. Run by `cargo xtask test --all`. Requires hcl2.
+"""
 
 import pathlib
 import re
@@ -10,9 +13,9 @@ import hcl2
 FOLDER = pathlib.Path(__file__).parent
 
 def compared(where, declared, used, unused_may_be=()):
-    """Prints what only one side has, and says how much that is."""
-    wrong = [f"{where}: {name} is used, and nothing declares it" for name in sorted(used - declared)]
-    wrong += [f"{where}: nothing uses {name}" for name in sorted(declared - used - set(unused_may_be))]
+    """Prints undeclared and unused names, and returns their count."""
+    wrong = [f"{where}: {name} is used but not declared" for name in sorted(used - declared)]
+    wrong += [f"{where}: {name} is declared but not used" for name in sorted(declared - used - set(unused_may_be))]
     print("\n".join(wrong), end="\n" if wrong else "")
     return len(wrong)
 
@@ -25,18 +28,22 @@ def check_sam():
     used = set(re.findall(r"!Ref (\w+)(?![\w:])|\$\{(\w+)\}|!GetAtt (\w+)|!If(?: \[|\s+- )(\w+)", code))
     used = {name for found in used for name in found if name} - {"AWS"}
     conditions = set(re.findall(r"^  (\w+):", sections["Conditions"], re.M))
-    # A function with a URL makes the resource of it; the loop declares its variable.
+    # SAM generates ReplicaUrl from the function's URL config, and Fn::ForEach declares Slot.
     declared = names["Parameters"] | names["Resources"] | conditions | {"ReplicaUrl", "Slot"}
     return compared("sam/template.yaml", declared, used) + check_secret(code)
 
 
 def check_secret(code):
-    """CloudFormation reads a changed secret only where something of the function changes: its version, if nothing else."""
+    """Checks that the broker secret can be pinned to a version.
+
+    CloudFormation re-reads a secret only when a property of the function changes. Changing the
+    version provides that change.
+    """
     # SECRET:SecretString:JSON-KEY:VERSION-STAGE:VERSION-ID
     references = [found.split(":") for found in re.findall(r"{{resolve:secretsmanager:(.*)}}", code)]
     if any(reference[4:] == ["${BrokerSecretVersion}"] for reference in references):
         return 0
-    print("sam/template.yaml: no reference to the secret names its version")
+    print("sam/template.yaml: no reference to the broker secret includes BrokerSecretVersion")
     return 1
 
 
@@ -44,7 +51,7 @@ def check_terraform():
     text = ""
     for file in sorted((FOLDER / "terraform").glob("*.tf")):
         source = file.read_text()
-        # Raises an error for what the grammar does not permit.
+        # Raises on a syntax error.
         hcl2.loads(source)
         text += re.sub(r"^\s*#.*$", "", source, flags=re.M)
     code = re.sub(r'description\s*=\s*".*"', "", text)
@@ -52,13 +59,13 @@ def check_terraform():
     declared |= {f"{kind}.{name}" for kind, name in re.findall(r'^resource "(\w+)" "(\w+)"', code, re.M)}
     declared |= {f"data.{kind}.{name}" for kind, name in re.findall(r'^data "(\w+)" "(\w+)"', code, re.M)}
     used = set(re.findall(r"\b(data\.aws_\w+\.\w+|var\.\w+|aws_\w+\.\w+)", code))
-    # Settled by standing there: nobody asks for a schedule or a policy.
+    # Resources such as schedules and policies take effect without being referenced.
     leaves = {name for name in declared if name.startswith("aws_")}
     return compared("terraform", declared, used, leaves)
 
 
 def check_memory():
-    """Both templates set the memory that `dayfly keep` takes the functions to have, where it is told nothing else."""
+    """Checks that both templates and `dayfly keep` have the same default memory size."""
     places = {
         "sam/template.yaml": r"\n  MemoryMiB:\n.*\n    Default: (\d+)",
         "terraform/variables.tf": r'variable "memory_mib" {[^}]* default += (\d+)',
@@ -67,7 +74,7 @@ def check_memory():
     told = {place: int(re.search(pattern, (FOLDER / place).read_text())[1]) for place, pattern in places.items()}
     if len(set(told.values())) == 1:
         return 0
-    print(f"the memory differs: {told}")
+    print(f"the default memory sizes differ: {told}")
     return 1
 
 

@@ -1,5 +1,7 @@
-"""Has SAM's own tool read its template and upload the zip, as `sam deploy` does first, to a storage service of this
-process's own, with the options that users are told to give. Run by `cargo xtask test --all`, in a Python that has that tool."""
+"""Runs `sam package`, the first step of `sam deploy`, against an in-process S3 stub.
+
+Uses the options that the guide documents. Run by `cargo xtask test --all`. Requires the SAM CLI.
+"""
 
 import http.server
 import json
@@ -16,14 +18,14 @@ import time
 TEMPLATE = pathlib.Path(__file__).parent / "sam/template.yaml"
 GUIDE = pathlib.Path(__file__).resolve().parents[3] / "docs/guides/lambda.md"
 ZIP = b"stands for the zip"
-# The tool asks once a week whether there is a later one of its kind.
+# Suppresses the SAM CLI's weekly update check.
 ASKED_JUST_NOW = json.dumps({"lastVersionCheck": time.time()})
 
 uploads = {}
 
 
 class Storage(http.server.BaseHTTPRequestHandler):
-    """As much of S3 as an upload needs."""
+    """A minimal S3 stub that accepts uploads."""
 
     protocol_version = "HTTP/1.1"
 
@@ -33,7 +35,7 @@ class Storage(http.server.BaseHTTPRequestHandler):
         self.end_headers()
 
     def do_HEAD(self):
-        # Nothing is there yet.
+        # Report every object as missing, so that SAM uploads it.
         self.answer(404)
 
     def do_PUT(self):
@@ -45,14 +47,14 @@ class Storage(http.server.BaseHTTPRequestHandler):
 
 
 def told(file):
-    """The options of the file's `sam deploy` that decide how the template is read."""
+    """Returns the options of the file's `sam deploy` command that affect template parsing."""
     command = re.search(r"sam deploy --guided (.*)--template-file hosts/lambda/templates/sam/template.yaml", file.read_text())
     return command[1].split()
 
 
 def package(folder, url, *flags):
-    """Packages a copy of the template, and gives the outcome and the template that came of it."""
-    # The template names the zip by where it stands in the checkout.
+    """Packages a copy of the template. Returns the process result and the packaged template."""
+    # The template refers to the zip by a relative path, so recreate the repository layout.
     copy = folder / "hosts/lambda/templates/sam/template.yaml"
     copy.parent.mkdir(parents=True, exist_ok=True)
     shutil.copy(TEMPLATE, copy)
@@ -61,7 +63,7 @@ def package(folder, url, *flags):
     archive.write_bytes(ZIP)
     (folder / "metadata.json").write_text(ASKED_JUST_NOW)
     packaged = folder / "packaged.yaml"
-    # Nothing of this machine's user, and no other service than the one here.
+    # Isolate SAM from the user's configuration and credentials, and point it at the stub only.
     environment = {
         "PATH": os.environ["PATH"],
         "HOME": str(folder),
@@ -82,7 +84,7 @@ def package(folder, url, *flags):
 def main():
     flags = told(GUIDE)
     if flags != told(TEMPLATE):
-        return f"{GUIDE} and {TEMPLATE} tell different commands"
+        return f"{GUIDE} and {TEMPLATE} document different `sam deploy` options"
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Storage)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     url = f"http://127.0.0.1:{server.server_port}"
@@ -91,10 +93,10 @@ def main():
     if outcome.returncode != 0:
         return f"sam package: {outcome.stdout}{outcome.stderr}"
     if list(uploads.values()) != [ZIP]:
-        return f"sam package uploaded other than the zip: {uploads}"
+        return f"sam package did not upload exactly the zip: {uploads}"
     (name,) = uploads
     if f"CodeUri: s3:/{name}" not in packaged:
-        return f"the function's code is not what was uploaded, {name}:\n{packaged}"
+        return f"CodeUri does not refer to the uploaded object {name}:\n{packaged}"
     return 0
 
 

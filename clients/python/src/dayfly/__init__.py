@@ -1,4 +1,4 @@
-"""Client for Dayfly, a replicated CRDT database. Begin with `Client` or `AsyncClient`."""
+"""Client for Dayfly, a replicated CRDT database. Start with `Client` or `AsyncClient`."""
 
 from ._client import AsyncClient, Client
 from ._definitions import Trigger, View

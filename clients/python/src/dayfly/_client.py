@@ -1,4 +1,4 @@
-"""The clients, and their calls that concern more than one key."""
+"""The client classes, and the calls that involve more than one key."""
 
 from __future__ import annotations
 
@@ -48,33 +48,39 @@ class _Database(Handles[M]):
 
     @property
     def session(self) -> Session:
-        """The writes of this client, which its later calls see at any replica."""
+        """The session that tracks this client's writes, so that it reads them at any replica."""
         return self._requester.session
 
     def with_session(self, session: Session | str | None = None) -> Self:
-        """A client with a new, shared or exported session. It uses this one's connections and needs no closing."""
+        """Returns a client with a new, shared or exported session.
+
+        It shares this client's connections and does not need to be closed.
+        """
         other = copy.copy(self)
         session = session if isinstance(session, Session) else Session(session)
         other._requester, other._owns_http = replace(self._requester, session=session), False
         return other
 
     def view(self, name: str) -> View[M]:
-        """The handle of a view."""
+        """Returns a handle for a view."""
         return View(self, name)
 
     def trigger(self, name: str) -> Trigger[M]:
-        """The handle of a trigger."""
+        """Returns a handle for a trigger."""
         return Trigger(self, name)
 
     @call
     def batch(self, operations: Iterable[Operation[Any]], **options: Unpack[RequestOptions]) -> Plan[None]:
-        """Applies operations of `dayfly.op`, all or none."""
+        """Applies operations built with `dayfly.op` atomically: all or none."""
         if parts := as_batch(operations):
             yield from self._requester.write(Request("POST", "/v1/batch", body=to_json(parts)), options)
 
     @call
     def read(self, handles: Iterable[Handle[Any, Any]]) -> Plan[Reading[list[Any]]]:
-        """The values of 1 to 1,000 keys at one moment, in this order. `exists` says whether all of them do."""
+        """Reads 1 to 1,000 keys from one snapshot.
+
+        Values are in the order of `handles`. The result's `exists` is true if all keys exist.
+        """
         handles = list(handles)
         keys = [{"type": handle.type, "key": handle.key} for handle in handles]
         answer = yield from self._requester.send(Request("POST", "/v1/read", body=to_json(keys)))
@@ -84,12 +90,12 @@ class _Database(Handles[M]):
 
     @stream
     def items(self, prefix: str = "", *, type: str | None = None, page_size: int = 100) -> StreamPlan[Item]:
-        """All keys with this prefix and their values, fetched page by page."""
+        """Yields all keys with this prefix and their values, fetching pages as needed."""
         return self._pages(_listing(prefix, type, limit=page_size), "values", to_item)
 
     @stream
     def keys(self, prefix: str = "", *, page_size: int = 1000) -> StreamPlan[tuple[str, str]]:
-        """Name and type of all keys with this prefix."""
+        """Yields the name and type of each key with this prefix."""
         request = Request("GET", "/v1/keys", {"prefix": prefix, "limit": page_size})
         return self._pages(request, "keys", lambda key: (key["key"], key["type"]))
 
@@ -97,53 +103,53 @@ class _Database(Handles[M]):
     def page(
         self, prefix: str = "", *, type: str | None = None, after: str | None = None, limit: int = 100
     ) -> Plan[Page]:
-        """One page of `items`."""
+        """Returns one page of `items`."""
         return to_page((yield from self._list(_listing(prefix, type, after=after, limit=limit))))
 
     @call
     def top(self, count: int, prefix: str = "", *, type: str | None = None) -> Plan[list[Item]]:
-        """The keys with the greatest numbers, greatest first."""
+        """Returns the `count` keys with the largest numeric values, in descending order."""
         return to_page((yield from self._requester.send(_listing(prefix, type, top=count))).body).items
 
     @call
     def count(self, prefix: str = "", *, type: str | None = None) -> Plan[int]:
-        """How many keys have this prefix."""
+        """Returns the number of keys with this prefix."""
         return int((yield from self._requester.send(_listing(prefix, type, count="true"))).body["count"])
 
     @stream
     def watch_prefix(self, prefix: str, *, type: str | None = None, limit: int = 1000) -> StreamPlan[Page]:
-        """The first page of keys with this prefix, now and after each change."""
+        """Yields the first page of keys with this prefix, immediately and after each change."""
         return self._requester.watch(_listing(prefix, type, limit=limit), to_page)
 
     @stream
     def views(self, *, page_size: int = 100) -> StreamPlan[ViewInfo]:
-        """All views, by name."""
+        """Yields all views, sorted by name."""
         request = Request("GET", "/v1/views", {"limit": page_size})
         return self._pages(request, "views", lambda view: ViewInfo(view["view"], view["definition"], view["bytes"]))
 
     @stream
     def triggers(self, *, page_size: int = 100) -> StreamPlan[TriggerInfo]:
-        """All triggers, by name."""
+        """Yields all triggers, sorted by name."""
         return self._pages(Request("GET", "/v1/triggers", {"limit": page_size}), "triggers", to_trigger)
 
     @stream
     def members(self) -> StreamPlan[Member]:
-        """The replicas of the cluster, by name."""
+        """Yields the cluster's members, sorted by name."""
         return self.with_session()._pages(Request("GET", "/v1/members"), "members", lambda member: member)
 
     @stream
     def watch_members(self) -> StreamPlan[list[Member]]:
-        """Up to 10,000 members, now and after each change."""
+        """Yields the member list (up to 10,000 members), immediately and after each change."""
         request = Request("GET", "/v1/members", {"limit": 10_000})
         return self.with_session()._requester.watch(request, lambda body: body["members"])
 
     @call
     def status(self) -> Plan[dict[str, Any]]:
-        """The status of one replica, even if it lacks the session's writes."""
+        """Returns the status of one replica, without waiting for the session's writes."""
         return (yield from self.with_session()._requester.send(Request("GET", "/v1/status"))).body
 
     def _list(self, request: Request) -> Plan[dict[str, Any]]:
-        """Returns one page of a listing, with the values that it omits because of their size."""
+        """Returns one page of a listing, separately fetching values that are too large for it."""
         body = (yield from self._requester.send(request)).body
         for item in body.get("values", []):
             if item.get("too_large"):
@@ -166,7 +172,7 @@ def _listing(prefix: str, type: str | None, **more: str | int | None) -> Request
 
 
 class Client(_Database[Blocking]):
-    """A blocking client of the replicas at these URLs. The README lists the settings.
+    """A blocking client for the replicas at these URLs. The README lists the settings.
 
     Threads may share it, and it may be used on both sides of a `fork`.
     """
@@ -193,7 +199,7 @@ class Client(_Database[Blocking]):
 
 
 class AsyncClient(_Database[Asyncio]):
-    """`Client` for asyncio: calls are awaited, and watches and listings take `async for`.
+    """The asyncio version of `Client`. Await calls; use `async for` on watches and listings.
 
     It may be used in several event loops, one after the other or in different threads.
     """
@@ -210,7 +216,7 @@ class AsyncClient(_Database[Asyncio]):
     async def aclose(self) -> None:
         """Closes the connections of this event loop, unless `http` was the caller's client.
 
-        Those of other loops are closed when their loop ends.
+        Connections of other event loops are closed when those loops shut down.
         """
         if self._owns_http:
             await self._mode.aclose()

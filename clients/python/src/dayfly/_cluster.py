@@ -1,4 +1,4 @@
-"""The replicas' URLs, the settings for them, and a single attempt at a request."""
+"""Cluster URLs and settings, and the logic for a single request attempt."""
 
 import json
 import math
@@ -77,7 +77,7 @@ class Cluster:
     headers: Mapping[str, str] = field(default_factory=dict, repr=False)
     timeout: float = 5
     deadline: float = 30
-    # A quiet stream has a keep-alive every 15 seconds, on Lambda every 25.
+    # An idle stream receives a keep-alive every 15 seconds, or every 25 on Lambda.
     silence: float = 30
     idempotency: bool = True
     loss_timeout: float | None = 20
@@ -88,21 +88,27 @@ class Cluster:
     def __post_init__(self) -> None:
         self.urls = [_base_url(url) for url in ([self.urls] if isinstance(self.urls, str) else self.urls)]
         if not self.urls:
-            raise ValueError("give at least one URL")
+            raise ValueError("at least one URL is required")
         for name in ("timeout", "deadline", "silence"):
             check_seconds(name, getattr(self, name))
         if self.loss_timeout is not None:
             check_seconds("loss_timeout", self.loss_timeout)
 
     def leave(self, index: int) -> int:
-        """The index of the URL after one that failed. Calls that fail together move the preference only once."""
+        """Returns the index of the URL to try after a failure at `index`.
+
+        Concurrent failures at the same URL advance the preferred URL only once.
+        """
         following = (index + 1) % len(self.urls)
         if self.preferred == index:
             self.preferred = following
         return following
 
     def attempt(self, index: int, request: Request, headers: dict[str, str], limit: float) -> Plan[Answer | Failure]:
-        """Asks one replica, and waits for `limit` seconds. The body of a stream is left unread."""
+        """Sends a request to one replica with a timeout of `limit` seconds.
+
+        The body of a stream is left unread.
+        """
         http: httpx.Client | httpx.AsyncClient = yield Acquire()
         prepared = http.build_request(
             request.method,
@@ -115,7 +121,7 @@ class Cluster:
         if request.body is not None:
             prepared.headers["content-type"] = "application/json"
         end = time.monotonic() + max(limit, self.deadline)
-        # The doubt begins before sending, so that it also covers an unexpected exception.
+        # Mark the write as in doubt before sending, in case an unexpected exception is raised.
         was_in_doubt, request.in_doubt = request.in_doubt, request.is_write
         outcome = yield from self._exchange(request, Open(http, prepared), end)
         if isinstance(outcome, Failure) and not outcome.in_doubt:
@@ -130,9 +136,9 @@ class Cluster:
             content = bytearray()
             while (chunk := (yield Receive())) is not None:
                 content += chunk
-                # The timeouts of httpx start anew with each chunk.
+                # httpx resets its timeout for each chunk, so enforce an overall limit here.
                 if time.monotonic() > end:
-                    return Failure("the answer did not end in time", in_doubt=True)
+                    return Failure("timed out while reading the response body", in_doubt=True)
         except CONNECTION_ERRORS as error:
             is_down = isinstance(error, httpx.ConnectError)
             return Failure(repr(error), in_doubt=not isinstance(error, _NOT_SENT), is_down=is_down)
@@ -151,9 +157,10 @@ class Cluster:
             is_taken = http.auth or "authorization" in headers or "authorization" in http.headers
             headers["dayfly-authorization" if is_taken else "authorization"] = f"Bearer {token.strip()}"
         for name, value in headers.items():
-            # httpx would report these as faults of the connection, and quote the value, which may be a secret.
+            # httpx would report an invalid header as a connection error and include its value,
+            # which may be a secret.
             if not (re.fullmatch(r"[\w!#$%&'*+.^`|~-]+", name) and re.fullmatch(r"[!-~]([ -~]*[!-~])?", value)):
-                raise ValueError(f"the header {name!r} must be printable ASCII, not empty and without outer spaces")
+                raise ValueError(f"the header {name!r} must be non-empty printable ASCII without surrounding spaces")
         return headers
 
 
@@ -166,11 +173,11 @@ def _judge(request: Request, response: httpx.Response, content: bytes) -> Answer
         case {"error": {"code": str(code), "message": str(message)}}:
             message = f"{status} {code}: {message}"
         case _:
-            code, message = None, f"{status}, not an answer of Dayfly: {content[:200]!r}"
+            code, message = None, f"{status}, not a Dayfly response: {content[:200]!r}"
     is_success = (response.is_success or is_unmodified) and "dayfly-replica" in headers and not request.is_stream
     if body is not None and (is_success or code == "no_such_key"):
         if headers.get("dayfly-complete") == "false" and not request.is_write and request.path != "/v1/status":
-            return Failure("the replica, or its view, is still being filled")
+            return Failure("the replica is still bootstrapping or backfilling the view")
         return Answer(headers, body if is_success else {})
     invites_retry = code in ("too_many_waits", "no_rights") or (code and status == 503 and "retry-after" in headers)
     if status in (408, 429) or invites_retry:
@@ -199,5 +206,5 @@ def _base_url(text: str) -> str:
         raise ValueError(f"bad URL: {error}") from None
     is_http = url.scheme in ("http", "https") and url.host and 0 <= (url.port or 0) <= 65535
     if not is_http or url.userinfo or "?" in text or "#" in text:
-        raise ValueError("a URL has the form http(s)://HOST[:PORT][/PATH], without password or query")
+        raise ValueError("a URL must have the form http(s)://HOST[:PORT][/PATH], without credentials or a query")
     return text.rstrip("/")

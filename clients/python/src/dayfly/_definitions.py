@@ -1,4 +1,4 @@
-"""Handles of views and triggers."""
+"""Handles for views and triggers."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -32,35 +32,41 @@ class _Defined(Bound[M]):
 
 
 class View(_Defined[M]):
-    """Its value is a list of rows, or a number. Reads wait while it fills, and are `Refused` if it is not defined."""
+    """A view handle. The value is a list of rows or a number.
+
+    Reads wait while the view is backfilling, and raise `Refused` if it is not defined.
+    """
 
     _list = "views"
 
     @call
     def define(self, query: _Object) -> Plan[None]:
-        """Takes `{"from": source, "steps": [step, …]}`."""
+        """Creates or replaces the view. `query` is `{"from": source, "steps": [step, …]}`."""
         return self._define(query)
 
     @call
     def get(self) -> Plan[Any]:
-        """The value."""
+        """Returns the view's current value."""
         return (yield from self._requester.send(Request("GET", self._path))).body["value"]
 
     @call
     def until(self, bound: float | list[Any], *, timeout: float | None = None) -> Plan[Any]:
-        """Waits for the value to reach a number or contain these rows; else raises NotReached."""
+        """Waits until the value reaches a number or contains the given rows.
+
+        Raises `NotReached` on timeout.
+        """
         timeout = self._requester.cluster.deadline if timeout is None else timeout
         check_seconds("timeout", timeout)
         return (yield from self._requester.until(self._path, bound, timeout)).body["value"]
 
     @stream
     def watch(self) -> StreamPlan[Any]:
-        """The value, now and after each change."""
+        """Yields the current value, then the new value after each change."""
         return self._requester.watch(Request("GET", self._path), lambda body: body["value"])
 
 
 class Trigger(_Defined[M]):
-    """Does one thing, once for each definition, when a key or view has reached a bound."""
+    """A trigger handle. It fires once per definition, when a key or view reaches a bound."""
 
     _list = "triggers"
 
@@ -74,17 +80,21 @@ class Trigger(_Defined[M]):
         call: _Object | None = None,
         invoke: _Object | None = None,
     ) -> Plan[None]:
-        """Takes one action: operations of `dayfly.op`, `{"url": …}`, or `{"function": ARN}`."""
+        """Creates or replaces the trigger.
+
+        Pass exactly one action: `write` (operations built with `dayfly.op`), `call` (`{"url": …}`)
+        or `invoke` (`{"function": ARN}`).
+        """
         if not isinstance(when, Handle | View):
-            raise TypeError("when takes the handle of a key or view")
+            raise TypeError("`when` must be the handle of a key or view")
         actions = {"write": None if write is None else as_batch(write), "call": call, "invoke": invoke}
         given = {name: action for name, action in actions.items() if action is not None}
         if len(given) != 1:
-            raise TypeError("give one of write, call and invoke")
+            raise TypeError("pass exactly one of write, call and invoke")
         source = {"view": when.name} if isinstance(when, View) else {"type": when.type, "key": when.key}
         return self._define({"when": {**source, "until": until}, **given})
 
     @call
     def get(self) -> Plan[TriggerInfo]:
-        """Its state and definition. `Refused` if it is not defined."""
+        """Returns the trigger's state and definition. Raises `Refused` if it is not defined."""
         return to_trigger((yield from self._requester.send(Request("GET", self._path))).body)

@@ -1,6 +1,8 @@
-"""All I/O. The rest of the client consists of plans: generators that yield effects and receive their results.
+"""The blocking and asyncio drivers, which perform all I/O.
 
-A plan has one open response at most. A driver closes it before the next request, and when the plan ends.
+The rest of the client is written as plans: generators that yield effects and receive their results.
+A plan has at most one open response. The driver closes it before the next request and when the plan
+finishes.
 """
 
 import asyncio
@@ -42,14 +44,14 @@ class Sleep:
 
 @dataclass
 class Resolve:
-    """Results in what a user's callback returned, awaited if need be."""
+    """Results in the return value of a user's callback, awaited if necessary."""
 
     value: object
 
 
 @dataclass
 class Emit(Generic[T]):
-    """Hands a value to the caller."""
+    """Yields a value to the caller."""
 
     value: T
 

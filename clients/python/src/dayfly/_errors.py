@@ -1,8 +1,11 @@
-"""Errors. Each says what became of a write."""
+"""Exception types. Each one indicates whether a write may have been applied."""
 
 
 class DayflyError(Exception):
-    """A failed call. `status` and `code` are those of the HTTP API, or None if no such answer came."""
+    """Base class for failed calls.
+
+    `status` and `code` come from the HTTP API's error response, or are None if there was none.
+    """
 
     def __init__(self, message: str, status: int | None = None, code: str | None = None) -> None:
         super().__init__(message)
@@ -11,7 +14,7 @@ class DayflyError(Exception):
 
 
 class Refused(DayflyError):
-    """The request was refused. Nothing was applied."""
+    """The request was rejected. Nothing was applied."""
 
 
 class Unavailable(DayflyError):
@@ -34,6 +37,9 @@ class NotReached(DayflyError, TimeoutError):
 
 
 class OutcomeUnknown(DayflyError):
-    """The write may have been applied. It is safe to repeat with this `idempotency_key`, unless that is None."""
+    """The write may or may not have been applied.
+
+    It is safe to retry with this error's `idempotency_key`, unless that is None.
+    """
 
     idempotency_key: str | None = None

@@ -1,4 +1,7 @@
-"""A parser of server-sent events. It splits bytes, since text would also be split at U+2028 within a value."""
+"""An incremental parser for server-sent events.
+
+It splits bytes rather than text, because `str.splitlines` also splits at U+2028 inside a value.
+"""
 
 
 class EventParser:
@@ -9,7 +12,7 @@ class EventParser:
         self._id = b""
 
     def feed(self, chunk: bytes) -> list[tuple[bytes, bytes]]:
-        """The id and data of each event that this chunk completes."""
+        """Returns the id and data of each event that this chunk completes."""
         events = []
         for part in chunk.splitlines(keepends=True):
             completes_crlf = self._after_cr and part == b"\n"

@@ -1,4 +1,4 @@
-"""A handle for each type of key."""
+"""Key handles, with one class for each set of operations."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ Fields = dict[str, dict[str, Any]]
 
 
 class Handle(Bound[M], Generic[M, V]):
-    """A key. Writes return its new value. A key that does not exist has the empty value of its type."""
+    """A handle for one key.
+
+    Writes return the key's new value. A missing key reads as the empty value of its type.
+    """
 
     def __init__(self, owner: Bound[M], type: str, key: str, empty: Callable[[], V]) -> None:
         self.type, self.key, self._empty, self._mode = type, key, empty, owner._mode
@@ -34,13 +37,13 @@ class Handle(Bound[M], Generic[M, V]):
 
     @call
     def get(self) -> Plan[V]:
-        """The value."""
+        """Returns the current value."""
         return (yield from self._read_value(self._requester.send(Request("GET", self._path))))
 
     @call
     def read(self) -> Plan[Reading[V]]:
-        """The value, whether the key exists, when it expires, and the context for `observed`."""
-        # Unlike a 404, this answer has a context even if the key does not exist.
+        """Returns the value, whether the key exists, its expiry, and the context for `observed`."""
+        # Use /v1/read: unlike a 404, its response has a context even if the key does not exist.
         request = Request("POST", "/v1/read", body=to_json([{"type": self.type, "key": self.key}]))
         answer = yield from read_whole(self._requester, self._path, self._requester.send(request))
         [item] = answer.body.get("values", [answer.body])
@@ -48,7 +51,10 @@ class Handle(Bound[M], Generic[M, V]):
 
     @call
     def until(self, bound: Any, *, timeout: float | None = None) -> Plan[V]:
-        """Waits for the value to reach a number, contain elements, or equal a value; else raises NotReached."""
+        """Waits until a counter reaches `bound`, a set contains it, or a value equals it.
+
+        Raises `NotReached` on timeout.
+        """
         timeout = self._requester.cluster.deadline if timeout is None else timeout
         check_seconds("timeout", timeout)
         bound = _listed(bound) if isinstance(self, GSet) else bound
@@ -56,7 +62,7 @@ class Handle(Bound[M], Generic[M, V]):
 
     @stream
     def watch(self) -> StreamPlan[V]:
-        """The value, now and after each change. Changes in quick succession may come as one."""
+        """Yields the current value, then each new one. Rapid changes may be coalesced."""
         return self._requester.watch(Request("GET", self._path), self._value)
 
     @write
@@ -77,7 +83,7 @@ class Handle(Bound[M], Generic[M, V]):
         try:
             yield from read_rest(self._requester, self._path, body)
         except Exception as error:
-            raise OutcomeUnknown(f"the write was applied, but its value was not read: {error}") from error
+            raise OutcomeUnknown(f"the write was applied, but reading the new value failed: {error}") from error
         return self._value(body)
 
     def _read_value(self, attempt: Plan[Answer], fields: str | None = None) -> Plan[V]:
@@ -101,16 +107,19 @@ class PnCounter(GCounter[M]):
 
 
 class BCounter(PnCounter[M]):
-    """A decrement that its value does not cover is `Refused` with the code `insufficient`."""
+    """A bounded counter.
+
+    A decrement larger than its value raises `Refused` with the code `insufficient`.
+    """
 
     @call
     def locked(self) -> Plan[int]:
-        """The part of its value that dead or stalled replicas have leased."""
+        """Returns the part of the value that is leased to dead or stalled replicas."""
         return int((yield from self._requester.send(Request("GET", self._path))).body.get("locked", 0))
 
     @write
     def unlock(self, **options: Unpack[RequestOptions]) -> Operation[int]:
-        """Frees what is `locked`. If its holder still lives, that may be taken twice."""
+        """Releases the locked amount. If the lease holder is alive, it may be spent twice."""
         return self._operation("unlock", True, options)
 
 
@@ -149,11 +158,11 @@ class Flag(Handle[M, bool]):
 
 
 class Map(Handle[M, Fields]):
-    """Its value is `{field: {type: value}}`."""
+    """A map. Its value has the form `{field: {type: value}}`."""
 
     @write
     def update(self, operations: Iterable[Operation[Any]], **options: Unpack[WriteOptions]) -> Operation[Fields]:
-        """Applies operations of `dayfly.op`, whose keys name the fields."""
+        """Applies operations built with `dayfly.op`. Each operation's key names a field."""
         fields: Fields = {}
         for operation in operations:
             part = as_part(operation)
@@ -167,40 +176,40 @@ class Map(Handle[M, Fields]):
 
     @call
     def fields(self, names: Iterable[str]) -> Plan[Fields]:
-        """These fields alone."""
+        """Returns only the named fields."""
         fields = to_json(_listed(names))
         attempt = self._requester.send(Request("GET", self._path, {"fields": fields}))
         return (yield from self._read_value(attempt, fields))
 
     @call
     def top(self, count: int) -> Plan[list[Item]]:
-        """The fields with the greatest numbers, greatest first."""
+        """Returns the `count` fields with the largest numeric values, in descending order."""
         return _top((yield from self._requester.send(Request("GET", self._path, {"top": count}))).body)
 
     @stream
     def watch_top(self, count: int) -> StreamPlan[list[Item]]:
-        """`top`, now and after each change."""
+        """Yields the result of `top`, immediately and after each change."""
         return self._requester.watch(Request("GET", self._path, {"top": count}), _top)
 
 
 class Pair(Handle[M, Fields]):
-    """Its value is that of a map with the fields `fst` and `snd`."""
+    """A pair. Its value has the form of a map with the fields `fst` and `snd`."""
 
     @write
     def update(self, operation: Operation[Any], **options: Unpack[WriteOptions]) -> Operation[Fields]:
-        """Applies an operation of `dayfly.op` whose key is "fst" or "snd"."""
+        """Applies an operation built with `dayfly.op`, whose key must be "fst" or "snd"."""
         part = as_part(operation)
         if operation.key not in ("fst", "snd"):
-            raise ValueError(f'a pair has "fst" and "snd", not {operation.key!r}')
+            raise ValueError(f'a pair has only the fields "fst" and "snd", not {operation.key!r}')
         return self._operation(operation.key, part, options)
 
 
 def segment(name: str) -> str:
-    """The name of a key, view or trigger as a segment of a path."""
+    """Encodes the name of a key, view or trigger as a URL path segment."""
     if not isinstance(name, str):
-        raise TypeError(f"a name is a str, not {name!r}")
+        raise TypeError(f"a name must be a str, not {name!r}")
     if not 1 <= len(name.encode()) <= _NAME_BYTES_MAX:
-        raise ValueError(f"a name has 1 to {_NAME_BYTES_MAX} bytes")
+        raise ValueError(f"a name must be 1 to {_NAME_BYTES_MAX} bytes long")
     # URL parsers remove the segments "." and "..".
     return name.replace(".", "%2E") if name in (".", "..") else quote(name, safe="")
 
@@ -216,7 +225,7 @@ def _listed(elements: Iterable[T]) -> list[T]:
 
 
 class Handles(Bound[M]):
-    """Makes handles, without a request."""
+    """Factory methods for key handles. Creating a handle sends no request."""
 
     def __init__(self, mode: M) -> None:
         self._mode = mode
@@ -226,7 +235,7 @@ class Handles(Bound[M]):
         return GCounter(self, "gcounter", key, int)
 
     def pncounter(self, key: str) -> PnCounter[M]:
-        """A counter."""
+        """A counter that supports increments and decrements."""
         return PnCounter(self, "pncounter", key, int)
 
     def bcounter(self, key: str) -> BCounter[M]:
@@ -266,11 +275,11 @@ class Handles(Bound[M]):
         return Register(self, "ivar", key, lambda: None)
 
     def maxregister(self, key: str) -> Extreme[M]:
-        """The greatest number that was set."""
+        """A register that keeps the largest number written."""
         return Extreme(self, "maxregister", key, lambda: None)
 
     def minregister(self, key: str) -> Extreme[M]:
-        """The least number that was set."""
+        """A register that keeps the smallest number written."""
         return Extreme(self, "minregister", key, lambda: None)
 
     def ewflag(self, key: str) -> Flag[M]:
@@ -282,13 +291,13 @@ class Handles(Bound[M]):
         return Flag(self, "dwflag", key, bool)
 
     def map(self, key: str) -> Map[M]:
-        """A map whose fields have any types but `bcounter` and `pair`."""
+        """A map. Fields may have any type except `bcounter` and `pair`."""
         return Map(self, "map", key, dict)
 
     def pair(self, key: str) -> Pair[M]:
-        """Two values of any types but `bcounter` and `pair`."""
+        """A pair of values, each of any type except `bcounter` and `pair`."""
         return Pair(self, "pair", key, dict)
 
 
 op: Handles[None] = Handles(None)
-"""Describes writes for a batch or a map: `op.gcounter("visits").increment()`."""
+"""Builds operations for a batch or map update, as in `op.gcounter("visits").increment()`."""

@@ -1,7 +1,7 @@
 """Sequenced idempotency keys: a client id and a number.
 
-A replica keeps only the last key of each id. So each write that is under way has an id of its own,
-which the next write uses again.
+A replica stores only the latest key per id, so each in-flight write needs a separate id. Later
+writes reuse the id.
 """
 
 import os
@@ -12,7 +12,8 @@ from contextlib import suppress
 from typing import NamedTuple
 
 SEQUENCED = "dayfly-seq:"
-# An id that was idle for longer is dropped, in case the process was restored from a snapshot.
+# Ids idle for longer than this are discarded, since the process may have been restored from a
+# snapshot and share them with a copy of itself.
 _IDLE_MAX_SECONDS = 10
 
 

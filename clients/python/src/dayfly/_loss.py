@@ -21,7 +21,7 @@ _SURVEY_EVERY_SECONDS = 0.5
 # A frozen replica must not use up the deadline of the call that runs the survey.
 _SURVEY_TIMEOUT_SECONDS = 2
 _SUSPICIONS_MAX = 1024
-# The most requests to members by name. Beyond that, the loss timeout decides.
+# Maximum number of members to probe by name. With more candidates, the loss timeout decides.
 _MEMBER_PROBES_MAX = 64
 
 
@@ -71,7 +71,7 @@ class LossDetector:
 
     def probe(self, index: int, token: str, limit: float, base: str | None = None) -> Plan[Failure | None]:
         """Returns None if the replica has the writes of the token."""
-        # Every access token may read this path. The condition saves the transfer of the document.
+        # Any access token may read this path, and `if-none-match` avoids transferring the document.
         request = Request("GET", "/v1/openapi.json", headers={"dayfly-after": token, "if-none-match": "*"}, base=base)
         outcome = yield from self._cluster.attempt(index, request, {}, limit)
         return None if isinstance(outcome, Answer) else outcome

@@ -1,4 +1,7 @@
-"""Decorators that make a method blocking or awaitable, at run time and for type checkers, by its owner's mode."""
+"""Decorators that make a method blocking or awaitable, depending on its owner's mode.
+
+They apply both at run time and for type checkers.
+"""
 
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from functools import wraps
@@ -63,7 +66,7 @@ class stream(_Method, Generic[P, T]):
 
 
 class write(_Method, Generic[P, T]):
-    """A method of a handle that makes an operation. A client's handle applies it at once."""
+    """A handle method that builds an operation. A handle bound to a client also applies it."""
 
     def __init__(self, function: Callable[Concatenate[Any, P], Operation[T]]) -> None:
         self._function = function

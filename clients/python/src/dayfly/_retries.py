@@ -1,4 +1,4 @@
-"""Failover: when a request is sent again, where to, and which error ends it."""
+"""Retries and failover: when to resend a request, to which URL, and which error to raise."""
 
 import itertools
 import random
@@ -19,7 +19,7 @@ from ._values import Reading, RequestOptions, to_json
 
 _KEY = "idempotency-key"
 _RETRY = "dayfly-retry"
-# A long wait is cut into requests of this length, so that a frozen replica is noticed.
+# Long waits are split into polls of this length, so that a frozen replica is detected.
 _POLL_SECONDS = 10
 # How long a replica may wait for the session's writes before the client checks for a loss.
 _SESSION_WAIT_SECONDS = 1
@@ -42,17 +42,17 @@ class Requester:
             observed = options["observed"]
             context = observed.context if isinstance(observed, Reading) else observed
             if not isinstance(context, str):
-                raise ValueError("observed takes a result of read() that has a context; nothing was removed")
+                raise ValueError("observed must be a result of read() that has a context; nothing was removed")
             request.headers["dayfly-observed"] = context
         own = self.cluster.keys.take() if self.cluster.idempotency and "idempotency_key" not in options else None
         key = own.text if own else options.get("idempotency_key")
         if key is not None:
             request.headers[_KEY] = key
         if not own:
-            # The caller may be repeating a write with the key from its error.
+            # The caller may be retrying a write with the key from an earlier error.
             _mark_retry(request)
         try:
-            # A caller with a key of its own may repeat the call, so that key must not be dropped.
+            # Never drop a caller-supplied key: the caller may retry the call with it.
             answer = yield from self._send_write(request, may_drop_key="idempotency_key" not in options)
             self.session._join(answer.headers.get("dayfly-context"), answer.headers.get("dayfly-replica"))
         except Exception as error:
@@ -92,7 +92,7 @@ class Requester:
                 while (chunk := (yield Receive())) is not None:
                     for event_id, data in parser.feed(chunk):
                         if (body := parse_object(data)) is None:
-                            raise DayflyError(f"not an event of Dayfly: {data[:200]!r}")
+                            raise DayflyError(f"not a Dayfly event: {data[:200]!r}")
                         if event_id:
                             request.headers["last-event-id"] = event_id.decode("latin-1")
                         empty_streams = 0
@@ -134,10 +134,11 @@ class Requester:
                 finding = finding if found is Finding.UNKNOWN else found
             elif finding is Finding.PRESENT:
                 finding = Finding.UNKNOWN
-            # An attempt that the deadline cut short says less than the one before it.
+            # If the deadline cut this attempt short, keep the previous, more informative failure.
             if outcome.status or url not in failures or time.monotonic() < end:
                 failures[url] = outcome
-            # While the broker is away, each other replica would apply the write too, and have to take it back.
+            # Stay with a replica that applied the write but could not reach the broker. Any other
+            # replica would apply it again, and the duplicate would have to be undone later.
             if outcome.code == "unconfirmed":
                 applied_at = index
             elif (index, outcome.code) != (applied_at, "not_yet"):
@@ -145,7 +146,8 @@ class Requester:
             rounds, within_round = divmod(count, len(cluster.urls))
             if not within_round:
                 yield Sleep(min(_backoff(rounds).seconds, max(end - time.monotonic(), 0)))
-            # A single frozen replica can take most of the time of a stream or a long poll: the others get their turn.
+            # One frozen replica can use up the deadline of a stream or long poll, so try every URL
+            # at least once.
             owes_turns = (request.is_stream or poll_seconds is not None) and not rounds
             if time.monotonic() >= end and not owes_turns:
                 break
@@ -162,7 +164,7 @@ class Requester:
         return (yield from self.cluster.attempt(index, request, _waiting(request, after, wait), limit))
 
     def _limits(self, request: Request, left: float, is_poll: bool) -> tuple[int, float]:
-        """For how many seconds the replica may hold its answer back, and for how many the client waits."""
+        """Returns how long the replica may delay its response, and the client's timeout (seconds)."""
         if request.is_stream:
             return 0, self.cluster.silence
         if is_poll:
@@ -173,7 +175,7 @@ class Requester:
 
 
 def _mark_retry(request: Request) -> None:
-    """Has replicas keep a sequenced key for their whole window, and not just for minutes."""
+    """Marks a retry, so that replicas keep its sequenced key for the full idempotency window."""
     if request.headers.get(_KEY, "").startswith(SEQUENCED):
         request.headers[_RETRY] = "true"
 
@@ -182,7 +184,7 @@ def _waiting(request: Request, after: str, wait: int) -> dict[str, str]:
     headers = {"prefer": f"wait={wait}"} if wait else {}
     if after:
         headers["dayfly-after"] = after
-        # The replica joins a token that this client cannot.
+        # This client cannot merge a session token in an unknown format, so the replica does it.
         if request.is_write and decode(after) is None:
             headers["dayfly-context"] = after
     return headers
@@ -207,11 +209,11 @@ def _lost(request: Request) -> DayflyError:
 def _error(request: Request, failures: dict[str, Failure], has_session: bool, is_ahead: bool) -> DayflyError:
     chief = max(failures.values(), key=lambda failure: (failure.code == "not_yet", failure.status is not None))
     details = "; ".join(f"{url}: {failure.message}" for url, failure in failures.items())
-    # Even a refusal says nothing about an earlier attempt that got no answer.
+    # A rejection does not rule out that an earlier attempt without a response was applied.
     if request.in_doubt:
         return _unknown(request, details, chief.status, chief.code)
     if not chief.is_transient:
-        hint = "; client.session.reset() drops a bad session" if has_session and chief.code == "bad_context" else ""
+        hint = "; client.session.reset() clears a bad session" if has_session and chief.code == "bad_context" else ""
         return Refused(chief.message + hint, chief.status, chief.code)
     if has_session and is_ahead and chief.code == "not_yet":
         hint = "try again, or call client.session.reset() to stop waiting for them"

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 from ._lock import LOCK
 
-# Replicas refuse a token with more.
+# Replicas reject a session token with more writers than this.
 WRITERS_MAX = 16
 _VERSION = b"\x01"
 EMPTY_TOKEN = _VERSION.hex()
@@ -15,7 +15,10 @@ _WIDTHS = {251: 2, 252: 4, 253: 8}
 
 
 class Session:
-    """The writes that a replica must have before it answers. Threads, tasks and clients may share one."""
+    """Tracks the writes that a replica must have applied before it serves the client.
+
+    Threads, tasks and clients may share a session.
+    """
 
     def __init__(self, token: str | None = None) -> None:
         # The least recently used writer comes first.
@@ -26,16 +29,19 @@ class Session:
         self.join(token)
 
     def export(self) -> str:
-        """A text for a cookie or a message; empty if nothing was written."""
+        """Returns the session token, e.g. for a cookie. Empty before the first write."""
         with LOCK:
             return self._opaque or (encode(self._writers) if self._writers else "")
 
     def join(self, token: str | None) -> None:
-        """Adds the writes of an exported session. A token of an unknown form is carried along unchanged."""
+        """Merges an exported session token into this session.
+
+        A token in an unknown format is forwarded to replicas unchanged.
+        """
         self._join(token, None)
 
     def reset(self) -> None:
-        """Forgets all writes, so that any replica may answer."""
+        """Forgets all writes, so that any replica may serve the next request."""
         with LOCK:
             self._writers, self._replicas, self._opaque = {}, {}, None
 
@@ -43,7 +49,7 @@ class Session:
         if not token:
             return
         if not re.fullmatch(r"[!-~]{1,4096}", token):
-            raise ValueError("a session token is a text that Session.export() returned")
+            raise ValueError("a session token must be a string returned by Session.export()")
         writers = decode(token)
         with LOCK:
             self._opaque = token if writers is None else None
@@ -92,7 +98,7 @@ def _number(number: int) -> bytes:
 
 
 def decode(token: str) -> dict[bytes, int] | None:
-    """The sequence number of each writer, or None if the token is not in the known, canonical form."""
+    """Returns each writer's sequence number, or None unless the token is in canonical form."""
     try:
         rest = bytes.fromhex(token)[len(_VERSION) :]
     except ValueError:

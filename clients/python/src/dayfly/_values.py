@@ -1,4 +1,4 @@
-"""What calls take and return."""
+"""Argument and result types of the client's calls."""
 
 import json
 from collections.abc import Iterable
@@ -10,7 +10,7 @@ V = TypeVar("V")
 
 @dataclass(frozen=True)
 class Reading(Generic[V]):
-    """A value as it was read. Pass it as `observed` to remove no more than this."""
+    """The result of a read. Pass it as `observed` to remove only the writes that it saw."""
 
     value: V
     exists: bool
@@ -30,7 +30,7 @@ class Item:
 
 @dataclass(frozen=True)
 class Page:
-    """Part of a listing. If there is more, `next` goes into `after`."""
+    """One page of a listing. If `next` is set, pass it as `after` to get the next page."""
 
     items: list[Item]
     next: str | None
@@ -38,7 +38,7 @@ class Page:
 
 @dataclass(frozen=True)
 class ViewInfo:
-    """A view in a listing. `bytes` is its memory at the replica that answered."""
+    """A view in a listing. `bytes` is its memory use on the responding replica."""
 
     name: str
     definition: dict[str, Any]
@@ -47,7 +47,7 @@ class ViewInfo:
 
 @dataclass(frozen=True)
 class TriggerInfo:
-    """How a trigger fares. `id` is the same in every repetition of its call."""
+    """A trigger's status. `id` stays the same when the trigger's call is retried."""
 
     name: str
     id: str
@@ -72,14 +72,18 @@ class Member(_Agreement):
 
 
 class RequestOptions(TypedDict, total=False):
-    """Of a write or batch. `idempotency_key=None` sends no key."""
+    """Options for a write or batch. `idempotency_key=None` sends no key."""
 
     idempotency_key: str | None
     observed: Reading[Any] | str
 
 
 class WriteOptions(RequestOptions, total=False):
-    """`expires_in` is in seconds, `expires_at` in milliseconds since 1970. None means never."""
+    """Options for a write that can set an expiry.
+
+    `expires_in` is in seconds and `expires_at` in milliseconds since the Unix epoch. None means
+    that the value never expires.
+    """
 
     expires_in: float | None
     expires_at: int | None
@@ -87,7 +91,7 @@ class WriteOptions(RequestOptions, total=False):
 
 @dataclass(frozen=True)
 class Operation(Generic[V]):
-    """A write that is not sent yet, as `dayfly.op` makes it."""
+    """A write that has not been sent yet, built with `dayfly.op`."""
 
     type: str
     key: str
@@ -96,11 +100,11 @@ class Operation(Generic[V]):
 
 
 def as_part(operation: Operation[Any]) -> dict[str, Any]:
-    """The JSON of an operation within a batch or a map."""
+    """Returns the JSON for an operation inside a batch or map update."""
     if not isinstance(operation, Operation):
         raise TypeError('expected operations such as dayfly.op.gcounter("visits").increment()')
     if operation.options:
-        raise TypeError(f"a part of a batch or an update takes no {', '.join(operation.options)}")
+        raise TypeError(f"an operation inside a batch or an update takes no {', '.join(operation.options)}")
     return {"type": operation.type, **operation.body}
 
 

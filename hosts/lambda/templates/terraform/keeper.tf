@@ -1,4 +1,5 @@
-# The keeper without a machine. EventBridge's finest rate is a minute, and it may be up to a minute late.
+# A serverless alternative to `dayfly keep`. EventBridge schedules run at most once a minute and may
+# be up to a minute late.
 
 resource "aws_scheduler_schedule" "wake" {
   count = var.awake
@@ -25,7 +26,7 @@ resource "aws_scheduler_schedule" "wake" {
 
 data "aws_caller_identity" "current" {}
 
-# It may invoke this function, and nothing else.
+# Allows the scheduler only to invoke this function.
 resource "aws_iam_role" "keeper" {
   name = "${var.name}-keeper"
 

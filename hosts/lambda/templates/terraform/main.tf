@@ -1,9 +1,10 @@
-# Dayfly on AWS Lambda: one function that is every replica, its URL, and a schedule that keeps replicas awake.
+# Dayfly on AWS Lambda: a function whose execution environments are the replicas, a function URL,
+# and a schedule that keeps replicas awake.
 #
 #   cargo xtask package lambda
 #   cd hosts/lambda/templates/terraform && terraform init && terraform apply -var broker_secret=dayfly-broker
 #
-# docs/guides/lambda.md tells how to get a broker, what the schedule guarantees, and what all this costs.
+# See docs/guides/lambda.md for broker setup, the schedule's guarantees, and costs.
 
 terraform {
   required_version = ">= 1.5"
@@ -11,7 +12,7 @@ terraform {
   required_providers {
     aws = {
       source = "hashicorp/aws"
-      # Earlier ones do not know `invoked_via_function_url`.
+      # Earlier versions do not support `invoked_via_function_url`.
       version = ">= 6.28"
     }
   }
@@ -21,7 +22,8 @@ locals {
   zip = coalesce(var.zip, "${path.module}/../../../../target/lambda/dayfly-lambda-${var.architecture}.zip")
 }
 
-# Terraform writes what it reads into its state: keep the state where only those may read it who may read the secret.
+# Terraform copies these secrets into its state. Restrict access to the state as you do for the
+# secrets.
 data "aws_secretsmanager_secret_version" "broker" {
   secret_id = var.broker_secret
 }
@@ -46,10 +48,11 @@ resource "aws_lambda_function" "replica" {
   memory_size      = var.memory_mib
   role             = aws_iam_role.replica.arn
 
-  # The longest wake_seconds, and time to say goodbye. An invocation ends when the replica is frozen, not later.
+  # The maximum wake_seconds plus time for a graceful shutdown. An invocation returns as soon as the
+  # replica is ready to be frozen, so it does not run for the full timeout.
   timeout = 180
 
-  # -1 is no bound.
+  # -1 means no limit.
   reserved_concurrent_executions = var.concurrency
 
   environment {
@@ -71,7 +74,7 @@ resource "aws_lambda_function" "replica" {
   lifecycle {
     precondition {
       condition     = var.confirm != "stored" || var.data_bucket != ""
-      error_message = "confirm can be stored only with a data_bucket."
+      error_message = "Setting confirm to \"stored\" requires a data_bucket."
     }
   }
 
@@ -81,7 +84,7 @@ resource "aws_lambda_function" "replica" {
   }
 }
 
-# The next minute brings the next wake; one that is late is of no use.
+# Do not retry: a late wake event is useless, because the next one arrives within a minute.
 resource "aws_lambda_function_event_invoke_config" "replica" {
   function_name                = aws_lambda_function.replica.function_name
   maximum_retry_attempts       = 0
@@ -94,7 +97,8 @@ resource "aws_lambda_function_url" "replica" {
   invoke_mode        = "BUFFERED"
 }
 
-# A URL without authorisation asks for both: may everyone use the URL, and may they invoke the function by it.
+# A public function URL needs two permissions: to use the URL, and to invoke the function through
+# it.
 resource "aws_lambda_permission" "use_url" {
   count = var.auth_type == "NONE" ? 1 : 0
 
@@ -118,7 +122,7 @@ resource "aws_cloudwatch_log_group" "replica" {
   retention_in_days = 14
 }
 
-# It may write its log, use its part of the bucket and invoke trigger_functions, and nothing else.
+# Allows the function only to write logs, access its bucket prefix and invoke trigger_functions.
 resource "aws_iam_role" "replica" {
   name = "${var.name}-replica"
 
@@ -173,7 +177,8 @@ resource "aws_iam_role_policy" "data" {
   name = "data"
   role = aws_iam_role.replica.id
 
-  # Listing is not limited to the prefix: S3 says that an object is gone only to those who may list the bucket.
+  # Listing is not limited to the prefix: without ListBucket, S3 reports a missing object as access
+  # denied.
   policy = jsonencode({
     Version = "2012-10-17"
     Statement = [

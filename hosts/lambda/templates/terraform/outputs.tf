@@ -1,9 +1,9 @@
 output "url" {
-  description = "The database, as docs/reference/http-api.md describes it."
+  description = "Base URL of the HTTP API (see docs/reference/http-api.md)."
   value       = aws_lambda_function_url.replica.function_url
 }
 
 output "function_name" {
-  description = "For `dayfly keep`, as lambda:NAME@REGION=N."
+  description = "Function name. Pass it to `dayfly keep` as lambda:NAME@REGION=N."
   value       = aws_lambda_function.replica.function_name
 }
