@@ -2,6 +2,7 @@
 
 mod changes;
 mod cluster;
+mod doc_examples;
 mod found;
 mod large_values;
 mod memory_only;

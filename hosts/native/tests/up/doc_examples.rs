@@ -1,0 +1,124 @@
+//! Runs the shell examples of the README and the guides against a real cluster.
+//!
+//! A `console` block holds commands, which start with `$ `, each followed by its standard output.
+//! In the output, `…` matches any text, and a line with only `…` matches any number of lines. The
+//! blocks of one page run in order against a fresh cluster. `sh` blocks are not run.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+use std::{env, fs, thread};
+
+use super::cluster::Cluster;
+
+/// How long a read is repeated while the replica that serves it may still lack a write.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Debug, PartialEq)]
+struct Example {
+    command: String,
+    output: Vec<String>,
+}
+
+fn parse(page: &str) -> Vec<Example> {
+    let mut examples: Vec<Example> = Vec::new();
+    let mut lines = page.lines();
+    while let Some(fence) = lines.find(|line| line.trim_start() == "```console") {
+        let indent = fence.strip_suffix("```console").expect("it is a fence");
+        let block = lines.by_ref().map(|line| line.strip_prefix(indent).unwrap_or(line));
+        for line in block.take_while(|line| *line != "```") {
+            match (line.strip_prefix("$ "), examples.last_mut()) {
+                (Some(command), _) => examples.push(Example { command: command.into(), output: Vec::new() }),
+                (None, Some(last)) if last.command.ends_with('\\') => last.command.extend(["\n", line]),
+                (None, Some(last)) => last.output.push(line.into()),
+                (None, None) => panic!("output without a command: {line}"),
+            }
+        }
+    }
+    examples
+}
+
+fn line_matches(pattern: &str, line: &str) -> bool {
+    let Some((head, tail)) = pattern.split_once('…') else { return pattern == line };
+    let Some(rest) = line.strip_prefix(head) else { return false };
+    (0..=rest.len()).filter_map(|start| rest.get(start..)).any(|rest| line_matches(tail, rest))
+}
+
+fn lines_match(patterns: &[&str], lines: &[&str]) -> bool {
+    match patterns {
+        [] => lines.is_empty(),
+        ["…", rest @ ..] => (0..=lines.len()).any(|skipped| lines_match(rest, &lines[skipped..])),
+        [pattern, rest @ ..] => {
+            lines.first().is_some_and(|line| line_matches(pattern, line)) && lines_match(rest, &lines[1..])
+        }
+    }
+}
+
+/// Whether running the command again is harmless.
+fn is_read(command: &str) -> bool {
+    let words: Vec<&str> = command.split_whitespace().collect();
+    let writes = ["-d", "--data", "--json", "-X", "update", "delete", "load", "define", "remove"];
+    command.contains("/v1/read") || !words.iter().any(|word| writes.contains(word))
+}
+
+fn run_page(page: &Path, examples: &[Example]) {
+    let cluster = Cluster::start(&["--replicas", "3"]);
+    let address = cluster.address.to_string();
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let binaries = Path::new(env!("CARGO_BIN_EXE_dayfly")).parent().expect("the binary has a directory");
+    let path = format!("{}:{}", binaries.display(), env::var("PATH").expect("PATH is set"));
+    for Example { command, output } in examples {
+        let command = command.replace("127.0.0.1:8080", &address).replace("target/release/dayfly", "dayfly");
+        let expected = output.join("\n").replace("127.0.0.1:8080", &address);
+        let expected: Vec<&str> = expected.trim_end().lines().map(str::trim_end).collect();
+        let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
+        loop {
+            let mut shell = Command::new("bash");
+            shell.args(["-c", &command]).current_dir(&directory).env("PATH", &path);
+            let result = shell.env("DAYFLY_URL", format!("http://{address}")).output().expect("bash runs");
+            let stdout = String::from_utf8_lossy(&result.stdout);
+            let lines: Vec<&str> = stdout.trim_end().lines().map(str::trim_end).collect();
+            if result.status.success() && lines_match(&expected, &lines) {
+                break;
+            }
+            assert!(
+                is_read(&command) && Instant::now() < deadline,
+                "{}: `{command}` should print {expected:#?}, but: {result:#?}",
+                page.display()
+            );
+            thread::sleep(Duration::from_millis(50));
+        }
+    }
+}
+
+#[test]
+fn examples_print_the_documented_output() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let required = ["README.md", "docs/getting-started.md"].map(|page| root.join(page));
+    let guides = fs::read_dir(root.join("docs/guides")).expect("the guides exist");
+    let guides = guides.map(|entry| entry.expect("the directory is readable").path());
+    let mut pages: Vec<PathBuf> = guides.filter(|path| path.extension().is_some_and(|it| it == "md")).collect();
+    pages.sort();
+    for page in required.iter().chain(&pages) {
+        let examples = parse(&fs::read_to_string(page).expect("the page is readable"));
+        if examples.is_empty() {
+            assert!(!required.contains(page), "{} has no example", page.display());
+        } else {
+            run_page(page, &examples);
+        }
+    }
+}
+
+#[test]
+fn only_console_blocks_are_parsed() {
+    let page = "```sh\n$ skipped\n```\n  ```console\n  $ echo \\\n    a\n  a\n  ```\ntext\n";
+    assert_eq!(parse(page), [Example { command: "echo \\\n  a".into(), output: vec!["a".into()] }]);
+}
+
+#[test]
+fn wildcards_match_text_and_lines() {
+    assert!(lines_match(&["a…z", "…", "end"], &["abz", "x", "y", "end"]));
+    assert!(!lines_match(&["a…z"], &["abz", "x"]));
+    assert!(!lines_match(&["a…z"], &["azb"]));
+    assert!(!lines_match(&["…", "end"], &["x"]));
+}
