@@ -1,5 +1,5 @@
-//! docs/experiments.md: the runs that it shows, and its tables. The program does both; here it is built, and told of which commit
-//! the runs are.
+//! `cargo xtask experiments`: runs `dayfly experiment tables` to update crates/experiments/results.md,
+//! recording the current commit with each run.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -12,22 +12,22 @@ use crate::command;
 use crate::workspace::Workspace;
 
 /// The document, and the list of its tables and runs. Both within the checkout.
-const DOCUMENT: &str = "docs/experiments.md";
+const DOCUMENT: &str = "crates/experiments/results.md";
 const LIST: &str = "crates/experiments/tables.toml";
 
 #[derive(Args, Clone, Debug, PartialEq, Eq)]
 pub struct Choice {
-    /// Only what these tables show (by the names in their marks), these scenarios, or exactly these runs, as in
+    /// Run only these tables (named as in tables.toml), scenarios or individual runs, for example
     /// --only churn "advertisement-server --replicas 4001".
     #[arg(long, value_name = "NAME", num_args = 1..)]
     only: Vec<String>,
-    /// The large ones, too: up to 10,001 replicas, which take gigabytes and a long time.
+    /// Also run the large sizes, up to 10,001 replicas. These need gigabytes of memory and take a long time.
     #[arg(long)]
     large: bool,
-    /// On how many threads each run is; one takes the least processor time [default: as many as there are processors].
+    /// Threads per run; 1 uses the least CPU time [default: number of CPUs].
     #[arg(long, value_name = "N")]
     threads: Option<u16>,
-    /// Where to keep the reports [default: target/experiments].
+    /// Directory for cached reports [default: target/experiments].
     #[arg(long, value_name = "DIR")]
     out: Option<OsString>,
 }
@@ -51,7 +51,8 @@ fn commit(root: &Path) -> Result<Option<String>> {
         return Ok(None);
     }
     let git = |arguments: &[&str]| {
-        command::capture(Command::new("git").current_dir(root).args(arguments)).context("git cannot tell the commit")
+        command::capture(Command::new("git").current_dir(root).args(arguments))
+            .context("cannot get the current commit from git")
     };
     let commit = git(&["rev-parse", "--short=12", "HEAD"])?;
     let changed = git(&["status", "--porcelain", "--untracked-files=no"])?;
@@ -71,7 +72,10 @@ mod tests {
         let told = arguments(&workspace, &choice).expect("no repository is needed");
         let told: Vec<_> = told.iter().map(|argument| argument.to_string_lossy()).collect();
         assert_eq!(told[..3], ["experiment", "tables", "/nowhere/crates/experiments/tables.toml"]);
-        assert_eq!(told[3..7], ["--document", "/nowhere/docs/experiments.md", "--reports", "/target/experiments"]);
+        assert_eq!(
+            told[3..7],
+            ["--document", "/nowhere/crates/experiments/results.md", "--reports", "/target/experiments"]
+        );
         assert_eq!(told[7..], ["--large", "--threads=1", "--only", "gset", "--only", "churn"]);
     }
 }

@@ -66,7 +66,7 @@ pub fn table(reports: &[Report]) -> String {
     let published = distinct(reports.iter().flat_map(|report| &report.published));
     let sources: BTreeSet<&String> = published.iter().map(|published| &published.source).collect();
     for source in sources {
-        let _ = writeln!(out, "\nPublished by {source}, and how many times ours that is:");
+        let _ = writeln!(out, "\nPublished by {source}, with the ratio to Dayfly's result:");
         for figure in published.iter().filter(|published| published.source == *source) {
             let _ = write!(out, "{:width$}  {:>18}", figure.figure, shown(figure.value));
             for report in reports {
@@ -99,7 +99,7 @@ mod tests {
         };
         let table = table(&[Report { published: vec![published], ..told(2_000.0) }, told(3_000.5)]);
         let last = table.lines().last().expect("there are lines");
-        assert!(table.contains("\nPublished by Them, and how many times ours that is:\na_bytes"), "{table}");
+        assert!(table.contains("\nPublished by Them, with the ratio to Dayfly's result:\na_bytes"), "{table}");
         // The second has nothing to do with it.
         assert!(last.contains("9,000     x4.500          -") && last.ends_with("  their way"), "{table}");
         assert!(table.starts_with("1: t (seed 1, trace )\n2: t"), "{table}");

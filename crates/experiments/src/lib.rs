@@ -49,27 +49,27 @@ use self::shipped::SHIPPED;
 use self::tables::{TablesArgs, tables};
 
 const HELP: &str = "\
-Each replica is a real instance of the component, the same bytes that hosts run. Everything around it is modelled: time,
-chance, network, broker, platform, price and clients. Figures are those of that model, not of a run in a cloud.
+Each replica is a real instance of the component that hosts run. Time, randomness, the network, the
+broker, the platform, billing and clients are simulated, so results are not cloud measurements.
 
 Examples:
-  dayfly experiment list                                   which scenarios come with the program
-  dayfly experiment show gset > mine.toml                  one of them, to begin with
-  dayfly experiment run mine.toml --out mine.json          a run, and its report
+  dayfly experiment list                              list the built-in scenarios
+  dayfly experiment show gset > mine.toml             copy a scenario to edit it
+  dayfly experiment run mine.toml --out mine.json     run a scenario and save its report
   dayfly experiment run advertisement-server --replicas 1025
-  dayfly experiment run gset --overlay mesh --out mesh.json   replicas speak to their neighbours, as in the paper
-  dayfly experiment compare one.json other.json            figures side by side
-  dayfly experiment run gset --html gset.html              a run as a page with plots, published figures beside it
-  dayfly experiment report *.json --html all.html          several reports in one page, compared
-  dayfly experiment tables LIST.toml --document ME.md --reports all/    runs of a list, as tables of a document
+  dayfly experiment run gset --overlay mesh           gossip over a mesh instead of broadcasting
+  dayfly experiment compare one.json other.json       compare two reports
+  dayfly experiment run gset --html gset.html         plot a run against published results
+  dayfly experiment report *.json --html all.html     compare several reports in one HTML page
+  dayfly experiment tables LIST.toml --document RESULTS.md --reports all/
 
 Exit codes:
-  0    done
-  1    the run could not be made, or its report not be written
-  2    wrong usage, or a scenario that says what it must not
-  130  interrupted: what there is was told and written";
+  0    success
+  1    the run failed, or its report could not be written
+  2    invalid arguments or scenario
+  130  interrupted; partial results were printed and saved";
 
-/// Large replication experiments: real replicas in a modelled world, under virtual time
+/// Run large replication experiments with real replicas on a simulated network
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct ExperimentArgs {
@@ -79,31 +79,31 @@ pub struct ExperimentArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a scenario. The same scenario, seed and program give the same figures, however many threads
+    /// Run a scenario. The same scenario, seed and binary produce the same results with any number of threads
     Run(RunArgs),
-    /// List the scenarios that come with the program
+    /// List the built-in scenarios
     List,
-    /// Print a scenario, or what a report (a file that ends in .json) says
+    /// Print a scenario, or the metrics of a report
     Show {
-        /// A scenario's name or file, or a report
+        /// Name of a built-in scenario, a scenario file, or a report (a file ending in .json)
         #[arg(value_name = "NAME|FILE")]
         name: String,
     },
-    /// Write reports as one page of HTML with plots, which needs no network: one by itself, several compared
+    /// Render one report, or a comparison of several, as a self-contained HTML page with plots
     Report {
-        /// Reports, as `run --out` writes them
+        /// Report files written by `run --out`
         #[arg(value_name = "REPORT", required = true, num_args = 1..=64)]
         reports: Vec<String>,
 
-        /// Write the page there
+        /// Write the HTML page to this file
         #[arg(long, value_name = "FILE")]
         html: PathBuf,
     },
-    /// Run what a list names, and write the tables of a document that show what came of it
+    /// Run a list of experiments and update the result tables in a Markdown document
     Tables(TablesArgs),
-    /// Set the figures of reports side by side
+    /// Print the metrics of several reports side by side
     Compare {
-        /// Reports, as `run --out` writes them
+        /// Report files written by `run --out`
         #[arg(value_name = "REPORT", required = true, num_args = 1..)]
         reports: Vec<String>,
     },
@@ -111,50 +111,50 @@ enum Command {
 
 #[derive(Debug, Args)]
 struct RunArgs {
-    /// A scenario's file, or the name of one that comes with the program
+    /// A scenario file, or the name of a built-in scenario
     #[arg(value_name = "FILE|NAME")]
     scenario: String,
 
-    /// What all chance is drawn from, in place of the scenario's
+    /// Override the scenario's random seed
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
 
-    /// How many replicas, in place of the scenario's; its places keep their shares
+    /// Override the number of replicas, keeping the proportions between the scenario's places
     #[arg(long, short = 'n', value_name = "N")]
     replicas: Option<u32>,
 
-    /// In which of the scenario's overlays: replicas speak to their neighbours in place of everyone [default: in none]
+    /// Use one of the scenario's overlays, in which replicas gossip with neighbours instead of broadcasting [default: none]
     #[arg(long, value_name = "NAME")]
     overlay: Option<String>,
 
-    /// How many virtual seconds clients are active, in place of the scenario's
+    /// Override how long clients are active, in virtual seconds
     #[arg(long, value_name = "SECONDS")]
     seconds: Option<f64>,
 
-    /// On how many threads; changes no figure but the real time [default: as many as there are processors]
+    /// Number of threads; does not affect the simulated results [default: number of CPUs]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
     threads: Option<u16>,
 
-    /// Write the report there, as JSON
+    /// Write the report to this file as JSON
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
 
-    /// Write the report there as a page of HTML with plots, which needs no network
+    /// Write the report to this file as a self-contained HTML page with plots
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
 
-    /// Write the plot of `month` there, as SVG
+    /// Write the plot to this file as SVG (`month` scenarios only)
     #[arg(long, value_name = "FILE")]
     svg: Option<PathBuf>,
-    /// Write this into the report, beside how long the run took
+    /// A note to store in the report, such as the commit
     #[arg(long, value_name = "TEXT")]
     note: Option<String>,
 
-    /// Print the report in place of the table
+    /// Print the report as JSON instead of a table
     #[arg(long)]
     json: bool,
 
-    /// Tell no progress
+    /// Do not show progress
     #[arg(long, short)]
     quiet: bool,
 }
@@ -229,7 +229,7 @@ fn run_one(args: &RunArgs, component: &'static [u8]) -> anyhow::Result<ExitCode>
         return month.run(args, component);
     }
     if args.svg.is_some() {
-        return Err(Wrong("--svg is for scenarios with [month]; use --html".to_owned()).into());
+        return Err(Wrong("--svg only applies to scenarios with a [month] table; use --html".to_owned()).into());
     }
     let scenario = args.scenario()?;
     let threads = args.threads.map_or_else(|| available_parallelism().map_or(1, usize::from), usize::from);
@@ -274,7 +274,7 @@ fn stop_on_interrupt() -> anyhow::Result<Arc<AtomicBool>> {
             }
         }
     })
-    .context("cannot listen for Ctrl-C")?;
+    .context("cannot install the Ctrl-C handler")?;
     Ok(stop)
 }
 

@@ -27,12 +27,12 @@ const FIGURES: [(&str, &str); 9] = [
     ("store_bytes", "store"),
     ("writers", "writers"),
     ("entries", "entries"),
-    ("fetched_bytes", "fetched by a newcomer"),
+    ("fetched_bytes", "fetched at bootstrap"),
     ("spin_bytes", "Spin store"),
-    ("snapshot_bytes", "snapshot in the log"),
+    ("snapshot_bytes", "snapshot in the broker log"),
     ("parts", "parts (files)"),
-    ("read_bytes", "popular counter: answer"),
-    ("read_ms", "popular counter: real time"),
+    ("read_bytes", "popular counter: response"),
+    ("read_ms", "popular counter: read time"),
 ];
 
 /// The hour that the last one is compared with. With the default retention the first writers are forgotten by then.

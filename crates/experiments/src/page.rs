@@ -40,7 +40,7 @@ pub struct Sheet {
 impl Sheet {
     pub fn of(told: Report, path: &str) -> Result<Self, Wrong> {
         let scenario: Scenario = serde_json::from_value(told.scenario.clone()).map_err(|error| {
-            Wrong(format!("{path}: its scenario cannot be read ({error}); run it again with this program"))
+            Wrong(format!("{path}: its scenario cannot be read ({error}); repeat the run with this version of dayfly"))
         })?;
         Ok(Self { told, scenario, name: String::new() })
     }
@@ -110,7 +110,7 @@ pub fn page(sheets: &[Sheet]) -> anyhow::Result<String> {
         }
         rest(&mut out, sheet);
         let text = toml::to_string_pretty(&sheet.scenario)?;
-        let _ = writeln!(out, "<h2>Scenario, as it was run, with all defaults</h2>\n<pre>{}</pre>", escaped(&text));
+        let _ = writeln!(out, "<h2>Scenario, including defaults</h2>\n<pre>{}</pre>", escaped(&text));
         if sheets.len() > 1 {
             out.push_str("</details>\n");
         }
@@ -163,7 +163,7 @@ fn facts(out: &mut String, sheet: &Sheet) {
     let facts = [
         ("seed", sheet.scenario.seed.to_string()),
         ("replicas", sheet.scenario.replicas().to_string()),
-        ("counted", format!("{} s of virtual time", told.counted_s)),
+        ("measured", format!("{} s of virtual time", told.counted_s)),
         ("program", format!("dayfly {}", told.version)),
         ("component", told.component.clone()),
         ("trace", told.trace.clone()),
@@ -184,12 +184,12 @@ fn list(out: &mut String, sheets: &[Sheet]) {
 fn figures(out: &mut String, sheets: &[Sheet]) {
     let names: BTreeSet<&String> = sheets.iter().flat_map(|sheet| sheet.told.figures.keys()).collect();
     let columns = sheets.iter().map(|sheet| if sheets.len() == 1 { "value" } else { &sheet.name });
-    let head: Vec<&str> = std::iter::once("figure").chain(columns).collect();
+    let head: Vec<&str> = std::iter::once("metric").chain(columns).collect();
     let row = |name: &String| {
         let values = sheets.iter().map(|sheet| sheet.told.figures.get(name).copied());
         (name.clone(), values.map(|value| value.map_or_else(|| "-".to_owned(), shown)).collect())
     };
-    out.push_str("<h2>All figures</h2>\n");
+    out.push_str("<h2>All metrics</h2>\n");
     table(out, &head, names.into_iter().map(row));
 }
 
@@ -218,14 +218,14 @@ fn published(out: &mut String, sheets: &[Sheet]) {
         ];
         (theirs.figure.clone(), cells)
     };
-    out.push_str("<h2>Published figures</h2>\n");
-    let head = ["figure", "of", "replicas", "published", "ours", "published, times ours", "source"];
+    out.push_str("<h2>Published results</h2>\n");
+    let head = ["metric", "configuration", "replicas", "published", "Dayfly", "published / Dayfly", "source"];
     table(out, &head, all.into_iter().map(row));
 }
 
 /// What else a report says, but for its series: a row a value.
 fn rest(out: &mut String, sheet: &Sheet) {
-    out.push_str("<h2>What else the report says</h2>\n");
+    out.push_str("<h2>Other report fields</h2>\n");
     // How long it took differs from run to run; the page does not.
     let told = sheet.told.rest.iter().filter(|(name, _)| *name != "wall");
     table(out, &["name", "value"], told.flat_map(|(name, value)| values(name, value)));

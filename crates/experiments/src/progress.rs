@@ -5,7 +5,7 @@ pub(super) fn simulated(virtual_s: f64, total_s: f64, real_s: f64, replicas: usi
     let left = if virtual_s > 0.0 {
         format!("about {} left", clock(real_s / virtual_s * (total_s - virtual_s)))
     } else {
-        "the end is not known yet".to_owned()
+        "time left unknown".to_owned()
     };
     let (virtual_time, total, real) = (clock(virtual_s), clock(total_s), clock(real_s));
     format!("{virtual_time} of {total} simulated, {replicas} replicas, {real} real, {left}")
@@ -28,6 +28,6 @@ mod tests {
         let line = simulated(600.0, 1_800.0, 30.0, 1_024);
         assert_eq!(line, "10:00 min of 30:00 min simulated, 1024 replicas, 0:30 min real, about 1:00 min left");
         assert!(simulated(0.0, 7_320.0, 1.0, 0).contains("of 2:02 h simulated"));
-        assert!(simulated(0.0, 10.0, 1.0, 0).ends_with("the end is not known yet"));
+        assert!(simulated(0.0, 10.0, 1.0, 0).ends_with("time left unknown"));
     }
 }

@@ -55,11 +55,14 @@ impl<'a> Row<'a> {
 
 fn read(text: &str) -> Result<(&str, Vec<Row<'_>>), String> {
     let mut lines = text.lines();
-    let source = lines.next().and_then(|line| line.strip_prefix("# ")).ok_or("it begins with no source")?;
+    let source = lines
+        .next()
+        .and_then(|line| line.strip_prefix("# "))
+        .ok_or("the first line must be a # comment that names the source")?;
     if lines.next() != Some(COLUMNS) {
-        return Err(format!("its columns are not {COLUMNS}"));
+        return Err(format!("the header must be {COLUMNS}"));
     }
-    let rows = lines.map(|line| Row::read(line).ok_or_else(|| format!("{line:?} is no row")));
+    let rows = lines.map(|line| Row::read(line).ok_or_else(|| format!("{line:?} is not a valid row")));
     Ok((source, rows.collect::<Result<_, _>>()?))
 }
 
@@ -73,7 +76,7 @@ pub fn rows(reference: &str) -> Result<(&'static str, Vec<Row<'static>>), String
     })?;
     let (_, text) = TABLES.iter().find(|(table, _)| *table == name).ok_or_else(|| {
         let names: Vec<&str> = TABLES.iter().map(|(table, _)| *table).collect();
-        format!("there is no table {name:?} of published figures; there are {}", names.join(", "))
+        format!("there is no table {name:?} of published results; available: {}", names.join(", "))
     })?;
     let (source, all) = read(text).map_err(|error| format!("{name}: {error}"))?;
     let mut words = rest.splitn(3, ' ');
@@ -86,7 +89,7 @@ pub fn rows(reference: &str) -> Result<(&'static str, Vec<Row<'static>>), String
     if meant.is_empty() {
         let known: BTreeSet<String> = all.iter().map(|row| format!("{} {}", row.workload, row.overlay)).collect();
         let known: Vec<String> = known.into_iter().collect();
-        return Err(format!("{name} has nothing of {rest:?}; it has {}", known.join(", ")));
+        return Err(format!("{name} has no results for {rest:?}; it has {}", known.join(", ")));
     }
     Ok((source, meant))
 }
@@ -95,7 +98,11 @@ pub fn rows(reference: &str) -> Result<(&'static str, Vec<Row<'static>>), String
 pub fn named(reference: &str) -> Result<Vec<Published>, String> {
     let (source, rows) = rows(reference)?;
     let figures: Vec<Published> = rows.iter().filter_map(|row| published(row, source)).collect();
-    if figures.is_empty() { Err(format!("all runs of {reference:?} failed")) } else { Ok(figures) }
+    if figures.is_empty() {
+        Err(format!("{reference:?} has no results, because all of its published runs failed"))
+    } else {
+        Ok(figures)
+    }
 }
 
 /// Each figure once, in the order in which they stand beside ours.
@@ -151,10 +158,13 @@ pub mod tests {
                 assert!(row.value.is_none_or(|value| value > 0.0) && row.replicas > 1, "{name}: {}", row.workload);
             }
         }
-        assert_eq!(read("workload").err().as_deref(), Some("it begins with no source"));
+        assert_eq!(read("workload").err().as_deref(), Some("the first line must be a # comment that names the source"));
         assert!(read("# x\nworkload,value\n").is_err_and(|error| error.contains(COLUMNS)));
         for row in ["a,b,c,1,d", "a,b,c,1,d,e", "a,b,c,x,d,1", "a,b,c,1,d,1,2"] {
-            assert!(read(&format!("# x\n{COLUMNS}\n{row}\n")).is_err_and(|error| error.contains("is no row")), "{row}");
+            assert!(
+                read(&format!("# x\n{COLUMNS}\n{row}\n")).is_err_and(|error| error.contains("is not a valid row")),
+                "{row}"
+            );
         }
     }
 
@@ -175,8 +185,8 @@ pub mod tests {
             ("gset", "TABLE: WORKLOAD"),
             ("lasp: gset", "enes-icde19, lasp-ppdp17"),
             ("enes-icde19: orset", "gset tree, retwis-0.25 partialmesh"),
-            ("enes-icde19: gset ring", "nothing of \"gset ring\""),
-            ("enes-icde19: gset tree delta+XX", "nothing of \"gset tree delta+XX\""),
+            ("enes-icde19: gset ring", "no results for \"gset ring\""),
+            ("enes-icde19: gset tree delta+XX", "no results for \"gset tree delta+XX\""),
         ] {
             let error = named(reference).expect_err("there is none");
             assert!(error.contains(part), "{part:?} is missing in: {error}");

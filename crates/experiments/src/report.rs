@@ -22,8 +22,7 @@ use crate::Wrong;
 const SCHEMA: u32 = 1;
 
 /// What stands in every report, so that nobody takes it for more than it is.
-const NATURE: &str =
-    "Each replica was a real instance of the component. Broker, network, platform, clients and time were models.";
+const NATURE: &str = "Each replica was a real instance of the component. The broker, network, platform, clients and time were simulated.";
 
 /// A report. What an earlier program did not write into it is missing.
 #[derive(Clone, Default, Deserialize, Serialize)]
@@ -78,9 +77,10 @@ impl Report {
     pub fn read(path: &str) -> anyhow::Result<Self> {
         let text = fs::read_to_string(path).with_context(|| path.to_owned())?;
         let report: Self = serde_json::from_str(&text)
-            .map_err(|error| Wrong(format!("{path} is no report of an experiment: {error}")))?;
+            .map_err(|error| Wrong(format!("{path} is not an experiment report: {error}")))?;
         if report.schema != SCHEMA {
-            let refusal = format!("{path} is a report of form {}; this program reads form {SCHEMA}", report.schema);
+            let refusal =
+                format!("{path} has report schema {}, but this version of dayfly reads schema {SCHEMA}", report.schema);
             return Err(Wrong(refusal).into());
         }
         Ok(report)

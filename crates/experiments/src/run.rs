@@ -137,7 +137,7 @@ pub fn run(
     let mut told = began;
     let pool = ThreadPoolBuilder::new().num_threads(threads).thread_name(|number| format!("replicas-{number}"));
     // All of it is done on the pool's threads, so that none has to be woken for what the others wait for.
-    pool.build().context("the system gives no more threads")?.install(|| {
+    pool.build().context("cannot start a worker thread")?.install(|| {
         while !stop.load(Ordering::Relaxed) {
             let [turn, event] = [progressing.next(), center.next()].map(|next| next.unwrap_or(Moment::NEVER));
             now = turn.min(event);

@@ -38,7 +38,7 @@ pub fn text_of(name: &str) -> Result<String, Wrong> {
     }
     fs::read_to_string(Path::new(name)).map_err(|error| {
         let names: Vec<&str> = SHIPPED.iter().map(|(name, _)| *name).collect();
-        Wrong(format!("{name}: {error} (nor is it one of those that come with the program: {})", names.join(", ")))
+        Wrong(format!("{name}: {error} (and it is not a built-in scenario: {})", names.join(", ")))
     })
 }
 

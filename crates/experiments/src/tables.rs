@@ -31,35 +31,35 @@ const TAKEN: [&str; 2] = ["processor time", "memory"];
 
 #[derive(Debug, Args)]
 pub struct TablesArgs {
-    /// The list of tables, and of the runs that each shows
+    /// TOML file that lists the tables and the runs in each
     #[arg(value_name = "LIST")]
     list: PathBuf,
 
-    /// The document: what stands between a table's marks is written anew
+    /// Markdown file to update; the text between each table's markers is replaced
     #[arg(long, value_name = "FILE")]
     document: PathBuf,
 
-    /// Where reports are kept: what has one there, of the same component and scenario, is not run again
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory of cached reports; a run is skipped if it has a report for the same component and scenario
+    #[arg(long, value_name = "DIRECTORY")]
     reports: PathBuf,
 
-    /// Run only what these tables show, these scenarios, or exactly these runs
+    /// Run only these tables, scenarios or individual runs
     #[arg(long, value_name = "NAME", num_args = 1..)]
     only: Vec<String>,
 
-    /// Run those of the sizes that are listed as large, too
+    /// Also run the sizes listed as `large`
     #[arg(long)]
     large: bool,
 
-    /// Run nothing: write the tables from reports that are there
+    /// Update the tables from cached reports without running anything
     #[arg(long, conflicts_with_all = ["only", "large"])]
     no_run: bool,
 
-    /// On how many threads each run is; one takes the least processor time [default: as many as there are processors]
+    /// Threads per run; 1 uses the least CPU time [default: number of CPUs]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
     threads: Option<u16>,
 
-    /// What is to stand beside what is run now, such as the commit
+    /// A note to record with each new run, such as the commit
     #[arg(long, value_name = "TEXT")]
     note: Option<String>,
 }
@@ -76,15 +76,15 @@ pub fn tables(args: &TablesArgs, component: &'static [u8]) -> anyhow::Result<Exi
         // The run that is under way hears of it by itself, and ends.
         move || stop.store(true, Ordering::Relaxed)
     })
-    .context("cannot listen for Ctrl-C")?;
+    .context("cannot install the Ctrl-C handler")?;
     for run in wanted {
         if shelf.report(run)?.is_some() {
-            eprintln!("dayfly: {}: there is a report of this component and scenario", run.line);
+            eprintln!("dayfly: {}: skipped, because a report for this component and scenario already exists", run.line);
             continue;
         }
         eprintln!("dayfly: experiment run {}", run.line);
         if !shelf.make(run, args.note.as_deref(), args.threads)? || stop.load(Ordering::Relaxed) {
-            eprintln!("dayfly: interrupted; what was run before it stands in the document");
+            eprintln!("dayfly: interrupted; the document has the results of the completed runs");
             return Ok(ExitCode::from(130));
         }
         write(args, &list, &shelf)?;

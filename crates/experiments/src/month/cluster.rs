@@ -170,7 +170,7 @@ impl Cluster {
         let verdict = match self.broker.publish(&route, &Message::new(frame.body.into(), expires), self.now(), |_| 1) {
             Verdict::Confirmed => contract::Verdict::Confirmed,
             Verdict::Unroutable => contract::Verdict::Unroutable,
-            Verdict::Failed => bail!("a queue of the broker is full"),
+            Verdict::Failed => bail!("a broker queue is full"),
         };
         Ok(Receipt { id: frame.id, verdict })
     }

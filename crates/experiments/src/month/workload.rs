@@ -59,7 +59,7 @@ impl Workload {
         let page = cluster.get(seat, &format!("/v1/data?limit={KEYS}"))?;
         let values = page["values"].as_array().into_iter().flatten();
         let values: BTreeMap<_, _> = values.filter_map(|it| Some((it["key"].as_str()?, &it["value"]))).collect();
-        ensure!(values.len() as u64 == KEYS, "a replica has {} keys of {KEYS}", values.len());
+        ensure!(values.len() as u64 == KEYS, "a replica has {} keys, expected {KEYS}", values.len());
         for (key, count) in &self.counts {
             let value = values[format!("key-{key}").as_str()];
             ensure!(value == count, "key-{key} is {value} after {count} confirmed increments");

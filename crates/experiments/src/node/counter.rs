@@ -36,7 +36,7 @@ impl Counter {
         };
         let elements = instance.elements(body).map_err(|lost| lost.to_string())?;
         idle().push(instance);
-        elements.ok_or_else(|| "a frame is none to the component that counts its elements".to_owned())
+        elements.ok_or_else(|| "cannot count elements: the component could not decode a frame".to_owned())
     }
 
     fn start(&self) -> Result<Instance, String> {

@@ -20,17 +20,17 @@ type Group = (&'static str, &'static [&'static str]);
 const TOLD: &[Group] = &[
     ("Bytes", &["delivered_bytes", "delivered_to_others_bytes", "published_bytes", "repair_delivered_bytes"]),
     ("Messages", &["delivered_messages", "published_messages", "repair_delivered_messages"]),
-    ("Convergence of a write", &["convergence_p50_ms", "convergence_p99_ms", "convergence_max_ms"]),
-    ("Staleness elsewhere", &["staleness_p50_ms", "staleness_p99_ms", "staleness_max_ms"]),
+    ("Convergence time", &["convergence_p50_ms", "convergence_p99_ms", "convergence_max_ms"]),
+    ("Staleness at other replicas", &["staleness_p50_ms", "staleness_p99_ms", "staleness_max_ms"]),
 ];
 const ELSE: &[Group] = &[
     ("Elements", &["delivered_elements", "delivered_to_others_elements", "published_elements"]),
-    ("Memory, at most of any replica at the end", &["replica_memory_bytes_max", "replica_store_bytes_max"]),
+    ("Final memory use (maximum per replica)", &["replica_memory_bytes_max", "replica_store_bytes_max"]),
     (
-        "Entries, writers in the context and members, at most of any replica at the end",
+        "Final entries, writers and members (maximum per replica)",
         &["replica_entries_max", "replica_context_writers_max", "replica_members_max"],
     ),
-    ("Cost of a month", &["cost_usd_a_month", "cost_usd_a_month_beyond_free"]),
+    ("Monthly cost", &["cost_usd_a_month", "cost_usd_a_month_beyond_free"]),
     ("Overcount", &["overcount"]),
 ];
 
@@ -55,7 +55,7 @@ pub fn of_many(sheets: &[Sheet]) -> anyhow::Result<String> {
     let mut plots = Vec::new();
     for (title, figures) in TOLD.iter().chain(ELSE) {
         if let Some(series) = by_replicas(sheets, figures) {
-            let title = format!("{title}, by the number of replicas");
+            let title = format!("{title} by cluster size");
             plots.push(curves(&title, ("replicas", Unit::Count), Unit::of(figures[0]), series).html()?);
             continue;
         }
@@ -112,7 +112,7 @@ fn sources(sheets: &[Sheet], theirs: &[&Published]) -> String {
     counted.dedup();
     let counted: Vec<String> = counted.iter().map(f64::to_string).collect();
     let sources = Vec::from_iter(sources).join("; ");
-    format!("Dashed: published by {sources}. Ours: counted over {} s of virtual time.", counted.join(", "))
+    format!("Dashed: published by {sources}. Dayfly: measured over {} s of virtual time.", counted.join(", "))
 }
 
 fn ours(sheets: &[Sheet], name: &str) -> BTreeMap<String, Vec<(f64, f64)>> {
@@ -146,7 +146,7 @@ fn published_curves(sheets: &[Sheet], name: &str, theirs: &[&Published]) -> Opti
         mark: Mark::Reference,
     });
     Some(Curves {
-        title: format!("{}, by the number of replicas, beside what was published", spoken(name)),
+        title: format!("{} by cluster size, compared with published results", spoken(name)),
         x: ("replicas", Unit::Count),
         y: Unit::of(name),
         series: ours.chain(theirs_drawn).collect(),
@@ -175,7 +175,7 @@ fn published_rows(sheets: &[Sheet], name: &str, theirs: &[&Published]) -> Bars {
         rows.clear();
     }
     rows.append(&mut references);
-    let title = format!("{} beside what was published of as many replicas", spoken(name));
+    let title = format!("{}, compared with published results for the same cluster size", spoken(name));
     Bars { title, unit: Unit::of(name), rows, note: sources(sheets, theirs) }
 }
 
@@ -202,23 +202,23 @@ fn bars(sheet: &Sheet, title: &str, figures: &[&str]) -> Bars {
 
 fn spreads(sheet: &Sheet) -> Bars {
     let spreads =
-        [("convergence", sheet.told.convergence), ("staleness", sheet.told.staleness), ("fill", sheet.told.fills)];
+        [("convergence", sheet.told.convergence), ("staleness", sheet.told.staleness), ("bootstrap", sheet.told.fills)];
     let rows =
         std::iter::zip(0.., spreads).filter(|(_, (_, spread))| spread.count > 0).flat_map(|(kind, (name, spread))| {
-            [("half", spread.p50_ms), ("99 %", spread.p99_ms), ("all", spread.max_ms)]
-                .map(|(share, value)| Bar::new(format!("{name}, {share} within"), value, kind))
+            [("p50", spread.p50_ms), ("p99", spread.p99_ms), ("max", spread.max_ms)]
+                .map(|(share, value)| Bar::new(format!("{name}, {share}"), value, kind))
         });
-    Bars::new("Convergence, staleness and fills", Unit::Milliseconds, rows)
+    Bars::new("Convergence, staleness and bootstrap time", Unit::Milliseconds, rows)
 }
 
 /// The share of writes that were everywhere, or elsewhere, within a time.
 fn distribution(sheet: &Sheet) -> Curves {
     let of = &sheet.told.distributions;
-    let series = [("convergence", &of.convergence_ms), ("staleness", &of.staleness_ms), ("fill", &of.fill_ms)];
+    let series = [("convergence", &of.convergence_ms), ("staleness", &of.staleness_ms), ("bootstrap", &of.fill_ms)];
     let series = series.into_iter().filter(|(_, times)| !times.is_empty()).map(|(name, times)| {
         line(name, times.iter().enumerate().map(|(hundredth, ms)| (*ms, hundredth as f64)).collect())
     });
-    let title = "Share of writes (or newcomers) that needed no longer";
+    let title = "Cumulative distribution of convergence, staleness and bootstrap time";
     curves(title, ("time", Unit::Milliseconds), Unit::Percent, series.collect())
 }
 
@@ -240,7 +240,7 @@ fn over_time(sheet: &Sheet, of: impl Fn(f64, &[Interval]) -> Option<f64>) -> Vec
 }
 
 fn of_time(title: &str, y: Unit, series: Vec<Series>) -> Curves {
-    curves(title, ("seconds since counting began", Unit::Seconds), y, series)
+    curves(title, ("seconds since warm-up ended", Unit::Seconds), y, series)
 }
 
 fn curves(title: &str, x: (&'static str, Unit), y: Unit, series: Vec<Series>) -> Curves {
@@ -260,25 +260,25 @@ fn staleness(sheet: &Sheet) -> Curves {
         })
     };
     let series = vec![
-        line("half of the writes and replicas within", worst(|spread| spread.p50_ms)),
-        line("99 % within", worst(|spread| spread.p99_ms)),
-        line("all within", worst(|spread| spread.max_ms)),
+        line("p50", worst(|spread| spread.p50_ms)),
+        line("p99", worst(|spread| spread.p99_ms)),
+        line("max", worst(|spread| spread.max_ms)),
     ];
-    of_time("Staleness elsewhere, by when it was written", Unit::Milliseconds, series)
+    of_time("Staleness at other replicas, by time of write", Unit::Milliseconds, series)
 }
 
 fn traffic(sheet: &Sheet) -> Curves {
     let rate = |of: &dyn Fn(&Interval) -> u64| {
         over_time(sheet, |length, chunk| Some(chunk.iter().map(of).sum::<u64>() as f64 / length))
     };
-    let mut series = vec![line("published, in all", rate(&|interval| interval.published.bytes))];
+    let mut series = vec![line("published, total", rate(&|interval| interval.published.bytes))];
     for way in Way::ALL {
         let of = |interval: &Interval| interval.delivered_bytes.get(way.name()).copied().unwrap_or(0);
         if sheet.told.series.iter().any(|interval| of(interval) > 0) {
             series.push(line(format!("delivered, {}", to(way.name())), rate(&of)));
         }
     }
-    of_time("Bytes in a second", Unit::BytesPerSecond, series)
+    of_time("Bytes per second", Unit::BytesPerSecond, series)
 }
 
 fn replicas(sheet: &Sheet) -> Curves {

@@ -51,7 +51,7 @@ fn check_campaign(deed: &str, campaign: &Campaign) -> Result<(), String> {
 
 impl Scenario {
     pub(super) fn check(&self) -> Result<(), String> {
-        within("title, in characters,", self.title.chars().count(), 1.0..=120.0)?;
+        within("the length of title", self.title.chars().count(), 1.0..=120.0)?;
         within("warmup_s", self.warmup_s, 0.0..=86_400.0)?;
         within("seconds", self.seconds, 0.001..=2_678_400.0)?;
         within("settle_s", self.settle_s, 0.0..=86_400.0)?;
@@ -71,11 +71,15 @@ impl Scenario {
         }
         self.measure.check_bounds("measure")?;
         self.all_published().map_err(|error| format!("published_from: {error}"))?;
-        within("measure.series_s makes intervals, in number,", self.total_s() / self.measure.series_s, 0.0..=100_000.0)
+        within(
+            "the number of intervals (total time / measure.series_s)",
+            self.total_s() / self.measure.series_s,
+            0.0..=100_000.0,
+        )
     }
 
     fn check_places(&self) -> Result<(), String> {
-        within("places, in number,", self.places.len(), 1.0..=64.0)?;
+        within("the number of places", self.places.len(), 1.0..=64.0)?;
         for place in &self.places {
             named("places: region", &place.region)?;
             named("places: zone", &place.zone)?;
@@ -84,7 +88,7 @@ impl Scenario {
             within("places: spread_s", place.spread_s, 0.0..=self.total_s())?;
         }
         let replicas = self.places.iter().map(|place| u64::from(place.replicas)).sum::<u64>();
-        within("the replicas of all places", replicas, 1.0..=f64::from(REPLICAS_MAX))
+        within("the total number of replicas", replicas, 1.0..=f64::from(REPLICAS_MAX))
     }
 
     fn check_replica(&self) -> Result<(), String> {
@@ -97,13 +101,17 @@ impl Scenario {
         let memory_mib = self.memory_mib();
         within("replica.memory_mib", memory_mib, 1.0..=4_096.0)?;
         let all_mib = memory_mib * u64::from(self.instances());
-        within("replica.memory_mib times all environments, in MiB,", all_mib, 0.0..=ADDRESS_MIB_MAX as f64)
+        within(
+            "the total memory in MiB (replica.memory_mib times the number of instances)",
+            all_mib,
+            0.0..=ADDRESS_MIB_MAX as f64,
+        )
     }
 
     fn check_overlays(&self) -> Result<(), String> {
         for (name, overlay) in &self.overlays {
             named("overlays", name)?;
-            within("overlays: title, in characters,", overlay.title.chars().count(), 1.0..=120.0)?;
+            within("overlays: the length of title", overlay.title.chars().count(), 1.0..=120.0)?;
             within("overlays: interval_ms", overlay.interval_ms, 10.0..=60_000.0)?;
             within("overlays: degree", overlay.degree, 2.0..=64.0)?;
             if !overlay.degree.is_multiple_of(2) {
@@ -114,17 +122,21 @@ impl Scenario {
         }
         let Some(name) = &self.overlay else { return Ok(()) };
         let Some(overlay) = self.active_overlay() else {
-            return Err(format!("overlay is {name:?}, which is none of overlays"));
+            return Err(format!("overlay is {name:?}, which is not defined in [overlays]"));
         };
         if overlay.topology == super::Topology::Mesh && overlay.degree >= self.replicas() {
-            return Err(format!("overlays: degree is {}; there are {} replicas", overlay.degree, self.replicas()));
+            return Err(format!(
+                "overlays: degree is {}; it must be less than the cluster size of {} replicas",
+                overlay.degree,
+                self.replicas()
+            ));
         }
         // Whoever replaces one has another name, and nobody would be its neighbour.
         let platform = &self.platform;
         let stay = platform.kind == super::PlatformKind::Standing && platform.life_s.or(platform.mean_life_s).is_none();
         let is_powered = self.outages.iter().all(|outage| outage.kind != super::OutageKind::Power);
         if !stay || !is_powered || self.replica.log_mib > 0 {
-            return Err("in an overlay replicas must stand, none may be killed, and there is no log".to_owned());
+            return Err("an overlay needs fixed membership and no broker log: use platform.kind = \"standing\", without life_s, mean_life_s, power outages or replica.log_mib".to_owned());
         }
         Ok(())
     }
@@ -154,7 +166,9 @@ impl Scenario {
     fn check_region(&self, key: &str, region: &str) -> Result<(), String> {
         let known = self.places.iter().any(|place| place.region == region);
         let known = known || self.broker.region.as_deref() == Some(region);
-        known.then_some(()).ok_or_else(|| format!("{key} names {region:?}, which is no region of places or broker"))
+        known
+            .then_some(())
+            .ok_or_else(|| format!("{key} names {region:?}, which is not a region in [[places]] or [broker]"))
     }
 
     fn check_broker(&self) -> Result<(), String> {
@@ -169,7 +183,7 @@ impl Scenario {
         let platform = &self.platform;
         platform.check_bounds("platform")?;
         if platform.life_s.is_some() && platform.mean_life_s.is_some() {
-            return Err("platform.life_s and platform.mean_life_s exclude each other".to_owned());
+            return Err("platform.life_s and platform.mean_life_s cannot both be set".to_owned());
         }
         if platform.kind == super::PlatformKind::Functions {
             let replicas = f64::from(self.replicas());
@@ -188,7 +202,7 @@ impl Scenario {
         }
         match &clients.does {
             Does::Requests(asks) => {
-                within("does.requests, in number,", asks.len(), 1.0..=1_000.0)?;
+                within("the number of does.requests", asks.len(), 1.0..=1_000.0)?;
                 asks.iter().try_for_each(|ask| within("does.requests: weight", ask.weight, 0.000_001..=1e9))
             }
             Does::Advertise { advertisements, .. } => {
@@ -246,10 +260,10 @@ mod tests {
             ("[replica]\nframe_kib = 2", &["replica.frame_kib is 2"]),
             ("[[places]]\nregion = 'EU'\nreplicas = 1", &["places: region is \"EU\""]),
             ("[[places]]\nregion = 'us'\nreplicas = 30000", &["30002", "to 20000"]),
-            ("[[outages]]\nregion = 'us'\nkind = 'power'\nfrom_s = 1\nto_s = 2", &["\"us\"", "no region"]),
+            ("[[outages]]\nregion = 'us'\nkind = 'power'\nfrom_s = 1\nto_s = 2", &["\"us\"", "not a region"]),
             ("[[outages]]\nregion = 'eu'\nkind = 'power'\nfrom_s = 3\nto_s = 2", &["to_s is 2"]),
             ("[platform]\nkind = 'lambda'", &["unknown variant `lambda`", "functions"]),
-            ("[platform]\nlife_s = 1\nmean_life_s = 1", &["exclude each other"]),
+            ("[platform]\nlife_s = 1\nmean_life_s = 1", &["cannot both be set"]),
             ("[platform]\nkind = 'functions'\nenvironments = 1", &["platform.environments is 1", "from 2"]),
             ("[[clients]]\nname = 'c'\nevery_ms = 10\ndoes.dance = {}", &["unknown variant `dance`"]),
             (
@@ -276,9 +290,9 @@ mod tests {
         }
         let killed = format!("overlay = 'm'\nplatform.mean_life_s = 5\n{LEAST}{mesh}\ndegree = 2");
         let told = Scenario::read(&killed.replace("replicas = 2", "replicas = 5")).expect_err("names change");
-        assert!(told.to_string().contains("none may be killed"), "{told}");
+        assert!(told.to_string().contains("needs fixed membership"), "{told}");
         let told = Scenario::read(&format!("published_from = ['lasp-ppdp17: gset']\n{LEAST}")).expect_err("no such");
-        assert!(told.to_string().contains("published_from: lasp-ppdp17 has nothing of \"gset\""), "{told}");
+        assert!(told.to_string().contains("published_from: lasp-ppdp17 has no results for \"gset\""), "{told}");
         assert!(Scenario::read("title = 'x'").expect_err("no seconds").to_string().contains("seconds"));
     }
 }

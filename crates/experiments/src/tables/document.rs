@@ -88,7 +88,11 @@ pub fn with_sections(document: &str, sections: &[Section]) -> anyhow::Result<Str
     let mut out = document.to_owned();
     for section in sections {
         let (begin, end) = (section.begin(), section.end());
-        let marks = || format!("there must be the lines {begin:?} and {end:?}, one after the other");
+        let marks = || {
+            format!(
+                "expected the marker lines {begin:?} and {end:?}, in that order and with no other table between them"
+            )
+        };
         let (before, rest) = out.split_once(&begin).with_context(marks)?;
         let (old, after) = rest.split_once(&end).with_context(marks)?;
         ensure!(!old.contains(MARK), "{}", marks());
@@ -98,7 +102,7 @@ pub fn with_sections(document: &str, sections: &[Section]) -> anyhow::Result<Str
     }
     let known = |line: &&str| sections.iter().any(|section| section.begin().trim_end() == *line);
     if let Some(stray) = out.lines().filter(|line| line.starts_with(MARK)).find(|line| !known(line)) {
-        bail!("the list has no table for the mark {stray:?}");
+        bail!("the list has no table for the marker {stray:?}");
     }
     Ok(out)
 }
@@ -150,9 +154,9 @@ mod tests {
     #[test]
     fn marks_and_tables_belong_together() {
         let error = |document: &str| with_sections(document, &[section(Vec::new())]).expect_err("refused").to_string();
-        assert!(error("").contains("there must be the lines"));
-        assert!(error(&document(&document(""))).contains("there must be the lines"));
+        assert!(error("").contains("expected the marker lines"));
+        assert!(error(&document(&document(""))).contains("expected the marker lines"));
         let stray = document("") + "<!-- Table u: written by a program, not by hand. -->\n";
-        assert!(error(&stray).contains("no table for the mark"), "{}", error(&stray));
+        assert!(error(&stray).contains("no table for the marker"), "{}", error(&stray));
     }
 }

@@ -77,7 +77,7 @@ struct Line {
 
 impl Run {
     fn read(line: String, beside: &[String], is_large: bool) -> Result<Self, Wrong> {
-        let wrong = |what: &str| Wrong(format!("the run {line:?}: {}", what.trim_end()));
+        let wrong = |what: &str| Wrong(format!("invalid run {line:?}: {}", what.trim_end()));
         let args = Line::try_parse_from(line.split_whitespace()).map_err(|error| wrong(&error.to_string()))?.args;
         let scenario = args.scenario().map_err(|error| wrong(&error.to_string()))?;
         let (replicas, virtual_s) = (scenario.replicas(), scenario.total_s());
@@ -90,7 +90,7 @@ impl ListedTable {
         let is_name = |name: &str| name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
         if self.name == OF_RUNS || self.name.is_empty() || !is_name(&self.name) {
             return Err(Wrong(format!(
-                "{:?} is no table's name: one is of a-z, 0-9 and -, and {OF_RUNS:?} is that of all runs",
+                "invalid table name {:?}: use only a-z, 0-9 and -, and not the reserved name {OF_RUNS:?}",
                 self.name
             )));
         }
@@ -105,13 +105,13 @@ impl ListedTable {
             }
         }
         if runs.is_empty() || self.figures.is_empty() {
-            return Err(Wrong(format!("the table {:?} shows nothing", self.name)));
+            return Err(Wrong(format!("table {:?} needs at least one run and one figure", self.name)));
         }
         if let Some(Towards { from: [few, many], .. }) = self.towards
             && !(few < many && [few, many].iter().all(|size| runs.iter().any(|run| run.replicas == *size)))
         {
             return Err(Wrong(format!(
-                "the table {:?} has no runs of {few} and {many} replicas to reckon from, the smaller first",
+                "table {:?} cannot extrapolate from {few} and {many} replicas: `towards.from` must name two of its sizes, the smaller first",
                 self.name
             )));
         }
@@ -130,7 +130,7 @@ impl List {
         let tables = listed.tables.into_iter().map(ListedTable::table).collect::<Result<Vec<_>, _>>()?;
         for (index, table) in tables.iter().enumerate() {
             if tables[..index].iter().any(|other| other.name == table.name) {
-                return Err(Wrong(format!("there are two tables {:?}", table.name)));
+                return Err(Wrong(format!("there are two tables named {:?}", table.name)));
             }
         }
         Ok(Self { tables })
@@ -160,7 +160,7 @@ impl List {
             let tables: Vec<&str> = self.tables.iter().map(|table| table.name.as_str()).collect();
             let tables = tables.join(", ");
             return Err(Wrong(format!(
-                "nothing is called {unknown:?}: name a table ({tables}), a scenario, or a run as its table shows it"
+                "unknown name {unknown:?}: specify a table ({tables}), a scenario, or a run as written in its table"
             )));
         }
         let is_wanted = |run: &&Run| {

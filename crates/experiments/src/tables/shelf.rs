@@ -17,7 +17,7 @@ pub struct Shelf {
 
 impl Shelf {
     pub fn new(folder: &Path, component: &[u8]) -> anyhow::Result<Self> {
-        fs::create_dir_all(folder).with_context(|| format!("cannot make the folder {}", folder.display()))?;
+        fs::create_dir_all(folder).with_context(|| format!("cannot create directory {}", folder.display()))?;
         Ok(Self { folder: folder.to_owned(), component: hash_hex(component) })
     }
 
@@ -54,11 +54,11 @@ impl Shelf {
             Some(0) => {}
             Some(130) => return Ok(false),
             // Most likely the system took it, for want of memory.
-            Some(_) | None => bail!("`dayfly experiment run {}` ended with {status}", run.line),
+            Some(_) | None => bail!("`dayfly experiment run {}` failed with {status}", run.line),
         }
         fs::rename(&part, &path).with_context(|| format!("cannot write {}", path.display()))?;
         if self.report(run)?.is_none() {
-            bail!("{} is not of the scenario that the list names: a bug", path.display());
+            bail!("report {} does not match the listed scenario; this is a bug", path.display());
         }
         Ok(true)
     }

@@ -87,13 +87,16 @@ fn what_is_wrong_in_a_list_is_told() {
         |name: &str, rest: &str| format!("[[tables]]\nname = '{name}'\nfigures = ['delivered_bytes']\n{rest}\n");
     let fine = "runs = [{ run = 'gset' }]";
     for (text, part) in [
-        (table("a", "runs = []"), "shows nothing"),
+        (table("a", "runs = []"), "needs at least one run"),
         (table("a", "runs = [{ run = 'gsets' }]"), "gsets"),
         (table("a", "runs = [{ run = 'gset --replica-count 3' }]"), "--replica-count"),
         (table("a", "runs = [{ run = 'gset', size = 3 }]"), "unknown field `size`"),
-        (table("runs", fine), "no table's name"),
+        (table("runs", fine), "invalid table name"),
         (table("a", fine) + &table("a", fine), "two tables"),
-        (table("a", &format!("{fine}\ntowards = {{ replicas = 99, from = [3, 5] }}")), "no runs of 3 and 5"),
+        (
+            table("a", &format!("{fine}\ntowards = {{ replicas = 99, from = [3, 5] }}")),
+            "cannot extrapolate from 3 and 5",
+        ),
     ] {
         let error = List::parse(&text).expect_err(part).to_string();
         assert!(error.contains(part), "{part:?} is missing in: {error}");

@@ -188,7 +188,7 @@ fn the_same_file_in_an_overlay_stands_beside_what_was_published_of_that() {
     };
     let report = run("1");
     assert_eq!(report, run("3"));
-    assert_eq!(report["scenario"]["title"], "GSet of ICDE'19, over the mesh");
+    assert_eq!(report["scenario"]["title"], "GSet (ICDE 2019), over the mesh");
     // Ten events each, to fourteen others, and none twice; nothing goes to everyone.
     assert_eq!(report["figures"]["published_elements"], 15.0 * 10.0 * 14.0);
     assert_eq!(report["figures"]["replicas_roots"], 1.0);
@@ -217,7 +217,7 @@ fn what_is_wrong_in_a_scenario_is_told_where_it_stands() {
     refused(&format!("{STORMY}\nfollow = 1"), &["unknown field `follow`", "refused.toml"]);
     refused(&STORMY.replace("loss = 0.02", "loss = 2"), &["broker.loss is 2", "from 0 to 1"]);
     refused(&STORMY.replace("seconds = 60", "seconds = 'long'"), &["seconds", "string"]);
-    refused(&STORMY.replace("region = \"us\"\nkind", "region = \"ap\"\nkind"), &["\"ap\"", "no region"]);
+    refused(&STORMY.replace("region = \"us\"\nkind", "region = \"ap\"\nkind"), &["\"ap\"", "not a region"]);
     refused("title = 'x'", &["seconds"]);
     let output = ran(&["run", "no-such-scenario"]);
     let told = String::from_utf8(output.stderr).expect("UTF-8");

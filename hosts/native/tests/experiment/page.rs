@@ -117,19 +117,19 @@ fn a_page_stands_by_itself_and_is_the_same_for_the_same_seed() {
     page.shows(&[
         "Bytes by route",
         "Messages by route",
-        "Staleness elsewhere, by when it was written",
-        "Bytes in a second",
+        "Staleness at other replicas, by time of write",
+        "Bytes per second",
         "Replicas",
-        "Memory, at most of any replica at the end",
-        "delivered to others elements beside what was published of as many replicas",
-        "delivered to others elements, by the number of replicas, beside what was published",
+        "Final memory use (maximum per replica)",
+        "delivered to others elements, compared with published results for the same cluster size",
+        "delivered to others elements by cluster size, compared with published results",
     ]);
     assert_eq!(page.count("svg"), page.count("figure"), "each figure has its drawing");
     assert!(page.count("polyline") > 5 && page.count("rect") > 10, "something is drawn");
     page.has(&[
         // Whose the reference lines are, in the plots and in the table; the floor on a tree is one of them.
         "Dashed: published by Enes et al., ICDE 2019 (arXiv 1803.02750)",
-        "Ours: counted over 18 s of virtual time.",
+        "Dayfly: measured over 18 s of virtual time.",
         "tree, delta+BP+RR",
         "21,000",
         // What a run is repeated by.
@@ -157,9 +157,9 @@ fn reports_of_several_sizes_are_curves_beside_the_published_ones() {
     printed(&[&["report", "--html", &path], args.as_slice()].concat());
     let page = Page::read(&fs::read_to_string(&path).expect("it was written"));
     page.shows(&[
-        "delivered bytes, by the number of replicas, beside what was published",
-        "Convergence of a write, by the number of replicas",
-        "Bytes, by the number of replicas",
+        "delivered bytes by cluster size, compared with published results",
+        "Convergence time by cluster size",
+        "Bytes by cluster size",
     ]);
     page.has(&[
         "3 experiments",
@@ -176,7 +176,7 @@ fn a_page_cannot_be_made_of_what_is_no_report() {
     let (page, none) = (file("none.html", ""), file("none.json", r#"{ "schema": 99 }"#));
     let output = ran(&["report", &none, "--html", &page]);
     let told = String::from_utf8(output.stderr).expect("UTF-8");
-    assert!(output.status.code() == Some(2) && told.contains("a report of form 99"), "{told}");
+    assert!(output.status.code() == Some(2) && told.contains("has report schema 99"), "{told}");
     fs::write(&none, r#"{ "schema": 1, "scenario": { "title": "<script>" } }"#).expect("it can be written");
     let output = ran(&["report", &none, "--html", &page]);
     let told = String::from_utf8(output.stderr).expect("UTF-8");

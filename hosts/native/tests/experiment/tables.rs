@@ -66,11 +66,11 @@ fn row<'a>(document: &'a str, begin: &str) -> &'a str {
     rows.next().unwrap_or_else(|| panic!("no {begin:?} in {document}"))
 }
 
-/// Each row that the list wants stands in docs/experiments.md, and none that it does not; and nothing that is known without a
+/// Each row that the list wants stands in crates/experiments/results.md, and none that it does not; and nothing that is known without a
 /// run, such as published figures, stands there otherwise.
 #[test]
 fn the_document_is_the_one_of_its_list() {
-    let path = root().join("docs/experiments.md");
+    let path = root().join("crates/experiments/results.md");
     let text = fs::read_to_string(&path).expect("it is there");
     let list = root().join("crates/experiments/tables.toml");
     let is_blessed = std::env::var_os("DAYFLY_BLESS").is_some();
@@ -78,7 +78,10 @@ fn the_document_is_the_one_of_its_list() {
     let (found, _) = written(list.to_str().expect("UTF-8"), &document, &empty_folder("none"), &["--no-run"]);
     let differs = std::iter::zip(text.lines(), found.lines()).find(|(old, new)| old != new);
     let advice = "`cargo xtask experiments` runs what is missing, DAYFLY_BLESS=1 only notes that it was not run";
-    assert!(is_blessed || text == found, "docs/experiments.md is not of its list: {advice}: {differs:?}");
+    assert!(
+        is_blessed || text == found,
+        "crates/experiments/results.md does not match tables.toml: {advice}: {differs:?}"
+    );
 }
 
 #[test]
@@ -122,7 +125,7 @@ fn what_has_no_report_is_run_and_shown_and_what_has_one_is_not() {
     // All but what is large; what has a report is not run again.
     let (text, told) = written(&list, &document, &reports, &[]);
     assert!(
-        told.contains("replicas 3: there is a report")
+        told.contains("replicas 3: skipped, because a report")
             && told.contains("experiment run gset --seconds 5 --replicas 6\n"),
         "{told}"
     );
@@ -155,5 +158,5 @@ fn lists_and_documents_that_do_not_fit_are_refused() {
     );
     let output = tables(&list, &document, &empty_folder("refused"), &["--only", "outage"]);
     let told = String::from_utf8(output.stderr).expect("UTF-8");
-    assert!(output.status.code() == Some(2) && told.contains("nothing is called \"outage\""), "{told}");
+    assert!(output.status.code() == Some(2) && told.contains("unknown name \"outage\""), "{told}");
 }
