@@ -55,11 +55,12 @@ use crate::workspace::Workspace;
 #[derive(Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask", arg_required_else_help = true)]
 struct Arguments {
-    /// With which toolchain to compile the component.
+    /// Toolchain for compiling the component.
     ///
-    /// Without it: the Rust in use, if it has the target wasm32-unknown-unknown;
-    /// else with the target that `rustup target add` brings;
-    /// else Debian's packages rustc-web, cargo-web and rust-web-src, which are installed if you are root.
+    /// By default, the first of these that is available:
+    /// 1. the active Rust toolchain, if it has the target wasm32-unknown-unknown;
+    /// 2. the active toolchain, after adding that target with `rustup target add`;
+    /// 3. Debian's rustc-web, cargo-web and rust-web-src, which are installed if you are root.
     #[arg(long, value_enum, env = toolchain::VARIABLE, verbatim_doc_comment)]
     toolchain: Option<toolchain::Kind>,
 
@@ -69,55 +70,61 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Build and run a local cluster: `dayfly up`. Ctrl-C ends it.
+    /// Build Dayfly and run a local cluster with `dayfly up`. Ctrl-C stops it.
     ///
-    /// The first time this compiles everything, some minutes on two cores.
+    /// The first run compiles everything, which takes a while on two cores.
     Up {
-        /// What follows goes to `dayfly up`, as in `cargo xtask up --replicas 8 --ephemeral`.
-        /// Its own help: `cargo xtask up -- --help`.
+        /// Arguments for `dayfly up`, as in `cargo xtask up --replicas 8 --ephemeral`.
+        /// To list them, run `cargo xtask up -- --help`.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGS", verbatim_doc_comment)]
         arguments: Vec<OsString>,
     },
-    /// Run the tests of the core, the component and the native program, and stop at the first step that fails.
+    /// Test the core, the component and the `dayfly` binary, stopping at the first step that fails.
     ///
-    /// It starts a RabbitMQ of its own. Before the end stands what became of each scenario on each host; the last line counts
-    /// the tests: `N passed, N failed, N skipped`.
+    /// Starts a private RabbitMQ. The output ends with the result of each scenario on each host,
+    /// and the totals: `N passed, N failed, N skipped`.
     Test(suite::Choice),
     /// Run clippy on all code, as `test --all` does.
     Lint,
-    /// Install the program as its users do, from a git URL and from the source package, and try each: a cluster, a write, a read.
+    /// Test installation from a git URL and from the source package, with a write and a read on
+    /// each.
     ///
-    /// It installs what git knows as it is now, into a folder of its own, and removes all of it. It takes some minutes more than a build.
+    /// Installs the current contents of the files tracked by git into a temporary directory, and
+    /// removes it afterwards. Takes a few minutes longer than a build.
     TestInstall,
-    /// Test the clients, the page, the examples and the OpenAPI spec against the program, with their lints.
+    /// Test and lint the clients, the web console, the examples and the OpenAPI spec.
     ///
-    /// It installs Chromium and its tools from npm and PyPI, and starts a RabbitMQ of its own. It needs Node.js 20 or later.
-    /// With --program, the suite `web` needs lambda-platform and spin-emulator beside the program, and the folders of
-    /// their packages in DAYFLY_TEST_LAMBDA and DAYFLY_SPIN_PACKAGE.
+    /// Installs Chromium and the test tools from npm and PyPI, and starts a private RabbitMQ. Needs
+    /// Node.js 20 or later. With --program, the `web` suite needs lambda-platform and spin-emulator
+    /// next to that binary, and the Lambda and Spin package directories in DAYFLY_TEST_LAMBDA and
+    /// DAYFLY_SPIN_PACKAGE.
     TestClients {
-        /// Only these suites.
+        /// Run only these suites.
         suites: Vec<clients::ClientSuite>,
         #[command(flatten)]
         program: program::Choice,
     },
-    /// Make the packages, install each into an empty environment, and run a cluster there. Needs root, on Debian.
+    /// Build the packages, install each in a clean environment, and run a cluster there. Needs root
+    /// on Debian.
     TestPackages(program::Choice),
     /// Run only the tests of --data s3://…, against Garage, an S3-compatible server that is installed from conda-forge.
     TestBucket {
-        /// Only tests whose name contains this.
+        /// Run only tests whose name contains this text.
         filter: Option<String>,
     },
-    /// Run only the tests that exercise RabbitMQ, on the system's release or on the current one.
+    /// Run only the RabbitMQ tests, against the system's RabbitMQ or the current release.
     TestBroker(broker_tests::BrokerTestArgs),
-    /// Build the program, with the component inside, at target/release/dayfly.
+    /// Build target/release/dayfly, with the replica component embedded.
     Build,
-    /// Build the replica component at target/component/dayfly-replica.wasm, the bytes that every host runs.
+    /// Build target/component/dayfly-replica.wasm, the replica component that every host runs.
     ///
-    /// The same sources and toolchain give the same bytes on every machine. The file is written only if it changes.
+    /// The build is reproducible: the same sources and toolchain produce the same bytes on every
+    /// machine. The file is rewritten only if it changes.
     Component,
-    /// Make a Debian package, wheels, npm tarballs and a container image in target/package, or what a subcommand names.
+    /// Build a Debian package, wheels, npm tarballs and a container image in target/package, or the
+    /// package that a subcommand selects.
     ///
-    /// docs/guides/install.md describes them.
+    /// docs/guides/install.md describes the packages.
     #[command(args_conflicts_with_subcommands = true)]
     Package {
         #[command(subcommand)]
@@ -125,17 +132,21 @@ enum Task {
         #[command(flatten)]
         program: program::Choice,
     },
-    /// Plant the bugs of tests/mutations one by one into a copy of the core, and demand that a test fails for each.
+    /// Run mutation tests: apply each bug in tests/mutations to a copy of the core, and check that
+    /// a test fails.
     Mutations {
-        /// Only mutations whose name contains one of these.
+        /// Apply only mutations whose name contains one of these strings.
         filters: Vec<String>,
-        /// Run only those tests of the simulation whose name contains this, and none of the core. Much quicker.
+        /// Run only the simulation tests whose name contains this text, and skip the core's tests.
+        /// Much faster.
         #[arg(long, value_name = "FILTER")]
         simulation: Option<String>,
     },
-    /// Play rolling upgrades: replicas of an earlier component and of the present one in one cluster.
+    /// Test rolling upgrades, with replicas of an earlier version and the current one in one
+    /// cluster.
     Upgrade {
-        /// Commits, such as HEAD^, whose components are built and tried; usually those of tests/upgrade.toml.
+        /// Earlier commits to build and test against, such as HEAD^. Defaults to those in
+        /// tests/upgrade.toml.
         commits: Vec<String>,
     },
     /// Write the fixture tests/fixtures/stored/NAME with this version, for testing later versions against.
@@ -146,55 +157,67 @@ enum Task {
         #[arg(long, value_name = "NAME", default_value = "1660ea6")]
         like: String,
     },
-    /// Run a RabbitMQ on this machine, to try Dayfly with. Ctrl-C ends it; its data stays in the folder `target`.
+    /// Run a local RabbitMQ for trying Dayfly. Ctrl-C stops it; its data stays in the `target`
+    /// directory.
     ///
-    /// It listens on 127.0.0.1 only. Debian's package is installed if it is missing and you are root.
+    /// It listens on 127.0.0.1 only. Debian's package is installed if it is missing and you are
+    /// root.
     Rabbitmq {
         /// The port to listen on.
         #[arg(long, default_value_t = rabbitmq::PORT)]
         port: u16,
-        /// Run a broker of three nodes, on this port and the next two. It keeps no data.
+        /// Run a three-node broker, on this port and the next two. Its data is not kept.
         #[arg(long)]
         nodes: bool,
     },
-    /// Run one cluster of native replicas, functions and applications for Spin under load and faults, and tell what came
-    /// of it: what was lost, and whether memory or queues grow. Ctrl-C ends it early, with the report.
+    /// Run a soak test: one cluster of native, Lambda and Spin replicas under load and injected
+    /// faults.
     ///
-    /// It builds and packages what it needs, and starts a RabbitMQ of its own. The exit code is 1 if anything was lost,
-    /// wrong or growing. tests/README.md tells what is checked.
+    /// Reports lost writes and any growth of memory or queues. Ctrl-C stops the test early and
+    /// prints the report. Builds the packages that it needs and starts a private RabbitMQ. Exits
+    /// with 1 if it finds lost data, wrong values or growth. tests/README.md lists the checks.
     Soak(soak::Choice),
-    /// Run the experiments that docs/experiments.md shows, and write its tables. Ctrl-C ends the run that is under way.
+    /// Run the experiments in docs/experiments.md and regenerate their tables. Ctrl-C stops the
+    /// current run.
     ///
-    /// Reports are kept. What has one, of the present component and the same scenario, is not run again, so that long ones
-    /// may be made one by one. Rows of what has none stay as they are.
+    /// Reports are kept. An experiment is skipped if it already has a report for the current
+    /// component and the same scenario, so long experiments can be run one at a time. Table rows
+    /// without a report are left unchanged.
     Experiments(experiments::Choice),
-    /// Run the benchmarks: of operations, natively and through the component, of dissemination over RabbitMQ, and of the
-    /// packaged function for Lambda (its start, its memory, and what an hour costs), and of the packaged application for
-    /// Spin (requests to new and to running instances, and what a write stores), and of requests over HTTP beside Redis.
+    /// Run the benchmarks.
+    ///
+    /// They cover operations (native and through the component), broadcast over RabbitMQ, the
+    /// Lambda package (start-up, memory and hourly cost), the Spin package (requests to new and
+    /// running instances, and data stored per write), and HTTP requests compared with Redis.
     Bench(bench::Choice),
 }
 
 #[derive(Subcommand)]
 enum Packaged {
-    /// Make the zip for AWS Lambda (provided.al2023) at target/lambda/dayfly-lambda-x86_64.zip, or -arm64.zip.
+    /// Build the AWS Lambda zip (provided.al2023): target/lambda/dayfly-lambda-x86_64.zip or
+    /// -arm64.zip.
     ///
-    /// In it are the program `bootstrap`, linked for Lambda's older glibc, and the component as machine code.
-    /// cargo-lambda and zig, which link it, are installed from PyPI into the folder `target`; that takes a python3.
+    /// It contains the `bootstrap` binary, linked for Lambda's older glibc, and the precompiled
+    /// component. The build installs cargo-lambda and zig from PyPI into `target`, which requires
+    /// python3.
     #[command(verbatim_doc_comment)]
     Lambda {
-        /// For AWS's own processors, a fifth cheaper. Has rustup add their target.
+        /// Build for AWS Graviton (arm64), which costs a fifth less. Adds the Rust target with
+        /// rustup.
         #[arg(long)]
         arm64: bool,
     },
-    /// Make the applications for Fermyon Spin: target/spin/dayfly-spin for Spin 4.1 and later, and dayfly-spin-4.0 for 4.0 and later.
+    /// Build the Fermyon Spin applications in target/spin.
     ///
-    /// Each is a folder with `spin.toml`, which `spin up` runs and `spin registry push` publishes: the guest that was
-    /// built for this release, and the very bytes of the replica component. `spinapp.yaml` is for SpinKube.
+    /// dayfly-spin is for Spin 4.1 and later, and dayfly-spin-4.0 for Spin 4.0 and later. Each is a
+    /// directory for `spin up` or `spin registry push`. It contains `spin.toml`, the guest built
+    /// for that Spin release, the unmodified replica component, and `spinapp.yaml` for SpinKube.
     #[command(verbatim_doc_comment)]
     Spin,
-    /// Make the source package at target/package/dayfly-VERSION.tar.gz, from which `cargo install` makes the program.
+    /// Build the source package for `cargo install`: target/package/dayfly-VERSION.tar.gz.
     ///
-    /// In it are the files that git knows, as they are now, and the component, so that its users need nothing but Rust:
+    /// It contains the current contents of the files tracked by git, and the compiled component, so
+    /// installing it needs only Rust:
     /// `tar xf dayfly-VERSION.tar.gz && cargo install --locked --path dayfly-VERSION/hosts/native`
     #[command(verbatim_doc_comment)]
     Source,

@@ -398,22 +398,22 @@ impl Act {
         match self {
             Self::Fault(fault) => {
                 let given = [fault.drop, fault.duplicate, fault.delay].iter().flatten().count();
-                ensure!(given == 1, "one fault a step");
-                ensure!(fault.delay.is_some() == (fault.by_ms > 0), "`by_ms` belongs to `delay`");
+                ensure!(given == 1, "a step must have exactly one of `drop`, `duplicate` and `delay`");
+                ensure!(fault.delay.is_some() == (fault.by_ms > 0), "`delay` and `by_ms` must be used together");
             }
             Self::Inject(inject) => {
-                ensure!(inject.bytes.is_some() != inject.from.is_some(), "either `bytes` or `from`");
+                ensure!(inject.bytes.is_some() != inject.from.is_some(), "set exactly one of `bytes` and `from`");
                 ensure!(
                     !inject.all || (inject.from.is_some() && inject.skip == 0 && !inject.first),
-                    "`all` stands alone"
+                    "`all` requires `from` and cannot be combined with `skip` or `first`"
                 );
-                ensure!(inject.at.is_some() == (inject.xor != 0), "`at` and `xor` belong together");
+                ensure!(inject.at.is_some() == (inject.xor != 0), "`at` and `xor` must be used together");
             }
-            Self::Heal(Heal { heal }) => ensure!(*heal, "`heal` is true"),
-            Self::Mark(Mark { mark }) => ensure!(*mark, "`mark` is true"),
+            Self::Heal(Heal { heal }) => ensure!(*heal, "`heal` must be true"),
+            Self::Mark(Mark { mark }) => ensure!(*mark, "`mark` must be true"),
             Self::Start(start) => {
-                ensure!(!(start.unnamed && start.name.is_some()), "either `name` or `unnamed`");
-                ensure!(start.load_errors == 0 || start.load.is_some(), "`load_errors` belongs to `load`");
+                ensure!(!(start.unnamed && start.name.is_some()), "`name` and `unnamed` cannot be combined");
+                ensure!(start.load_errors == 0 || start.load.is_some(), "`load_errors` requires `load`");
             }
             Self::Freeze(_)
             | Self::Thaw(_)

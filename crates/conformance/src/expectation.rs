@@ -35,7 +35,7 @@ pub fn check_form(answer: &Answer, replica: Option<&str>) -> Result<()> {
         Some(named) => replica.is_none_or(|replica| replica == named),
         None => host_made(),
     };
-    ensure!(fits, "dayfly-replica is {named:?} in place of {:?}", replica.unwrap_or("a name"));
+    ensure!(fits, "dayfly-replica is {named:?} instead of {:?}", replica.unwrap_or("a name"));
     for (name, _) in &answer.headers {
         ensure!(!name.bytes().any(|byte| byte.is_ascii_uppercase()), "the header name {name:?} is not in lower case");
     }
@@ -44,26 +44,31 @@ pub fn check_form(answer: &Answer, replica: Option<&str>) -> Result<()> {
         "dayfly-complete is {:?}",
         answer.header("dayfly-complete")
     );
-    ensure!(answer.header("dayfly-lease").is_none(), "the host has passed on an answer that was meant for itself");
+    ensure!(
+        answer.header("dayfly-lease").is_none(),
+        "the host forwarded an internal response (with a dayfly-lease header) to the client"
+    );
     if matches!(answer.status, 204 | 304) {
         ensure!(answer.body.is_empty(), "{} with a body", answer.status);
         return Ok(());
     }
     let body = json_body(answer)?;
     if answer.status < 400 {
-        ensure!(answer.status == 200, "the API has no status {}", answer.status);
+        ensure!(answer.status == 200, "the API does not define status {}", answer.status);
         return Ok(());
     }
     let Some((_, codes)) = CODES.iter().find(|(status, _)| *status == answer.status) else {
-        bail!("the API has no status {}", answer.status)
+        bail!("the API does not define status {}", answer.status)
     };
     let members = body.as_object().filter(|body| body.len() == 1).and_then(|body| body.get("error")?.as_object());
-    let error = members.filter(|error| error.len() == 2).context("not the form {error: {code, message}}")?;
+    let error = members
+        .filter(|error| error.len() == 2)
+        .context("the error body is not of the form {error: {code, message}}")?;
     let code = error.get("code").and_then(Value::as_str).context("no error code")?;
     let message = error.get("message").and_then(Value::as_str).context("no error message")?;
-    ensure!(codes.contains(&code), "{} has no code {code:?}", answer.status);
+    ensure!(codes.contains(&code), "the API does not define the error code {code:?} for status {}", answer.status);
     ensure!(!message.trim().is_empty(), "the message is empty");
-    ensure!(answer.header("dayfly-context").is_none(), "a refused request has no context");
+    ensure!(answer.header("dayfly-context").is_none(), "an error response must not have a dayfly-context header");
     if answer.status == 405 {
         ensure!(answer.header("allow").is_some(), "405 without `allow`");
     }
@@ -77,24 +82,24 @@ pub fn check_form(answer: &Answer, replica: Option<&str>) -> Result<()> {
 pub fn json_body(answer: &Answer) -> Result<Value> {
     let kind = answer.header("content-type");
     ensure!(kind == Some("application/json"), "content-type is {kind:?}");
-    serde_json::from_slice(&answer.body).context("the body is no JSON")
+    serde_json::from_slice(&answer.body).context("the body is not valid JSON")
 }
 
 /// Whether the answer is as the step expects.
 pub fn check(ask: &Ask, path: &str, answer: &Answer, variables: &Variables) -> Result<()> {
-    ensure!(answer.status == ask.status, "status {} in place of {}", answer.status, ask.status);
+    ensure!(answer.status == ask.status, "status {} instead of {}", answer.status, ask.status);
     for (name, expected) in &ask.shows {
-        let shown = answer.header(name).with_context(|| format!("no header {name}, or several"))?;
+        let shown = answer.header(name).with_context(|| format!("the header {name} is missing or repeated"))?;
         let expected = expected.string(variables)?;
-        ensure!(expected == "*" || shown == expected, "header {name} is {shown:?} in place of {expected:?}");
+        ensure!(expected == "*" || shown == expected, "header {name} is {shown:?} instead of {expected:?}");
     }
     for name in &ask.lacks {
         let has = answer.headers.iter().any(|(other, _)| other.eq_ignore_ascii_case(name));
-        ensure!(!has, "there is a header {name}");
+        ensure!(!has, "unexpected header {name}");
     }
     if let Some(code) = &ask.error {
         let body = json_body(answer)?;
-        ensure!(body["error"]["code"] == code.as_str(), "code {} in place of {code:?}", body["error"]["code"]);
+        ensure!(body["error"]["code"] == code.as_str(), "code {} instead of {code:?}", body["error"]["code"]);
         let message = body["error"]["message"].as_str().unwrap_or_default();
         let begin = ask.message.as_deref().unwrap_or_default();
         ensure!(message.starts_with(begin), "the message {message:?} does not begin with {begin:?}");
@@ -108,11 +113,11 @@ pub fn check(ask: &Ask, path: &str, answer: &Answer, variables: &Variables) -> R
     }
     if let Some(expected) = &ask.json {
         let (body, expected) = (json_body(answer)?, parse(expected, variables)?);
-        ensure!(body == expected, "the body is {body} in place of {expected}");
+        ensure!(body == expected, "the body is {body} instead of {expected}");
     }
     if let Some(expected) = &ask.has {
         let (body, expected) = (json_body(answer)?, parse(expected, variables)?);
-        ensure!(holds(&body, &expected), "the body is {body}, which lacks something of {expected}");
+        ensure!(holds(&body, &expected), "the body is {body}, which does not contain all of {expected}");
     }
     for (pointer, least) in &ask.at_least {
         let number = number_at(answer, pointer)?;
@@ -127,7 +132,7 @@ pub fn check(ask: &Ask, path: &str, answer: &Answer, variables: &Variables) -> R
 
 fn parse(text: &Text, variables: &Variables) -> Result<Value> {
     let text = text.string(variables)?;
-    serde_json::from_str(&text).with_context(|| format!("the scenario expects what is no JSON: {text}"))
+    serde_json::from_str(&text).with_context(|| format!("the scenario's expected value is not valid JSON: {text}"))
 }
 
 fn number_at(answer: &Answer, pointer: &str) -> Result<u64> {
@@ -142,23 +147,23 @@ fn check_value(path: &str, answer: &Answer, values: &[Value]) -> Result<()> {
         let body = json_body(answer)?;
         let expected: Vec<_> =
             values.iter().map(|value| json!({"view": percent_decode(view), "value": value})).collect();
-        ensure!(expected.contains(&body), "the body is {body} in place of {}", Value::from(expected));
+        ensure!(expected.contains(&body), "the body is {body} instead of {}", Value::from(expected));
         return Ok(());
     }
     let (kind, key) = path
         .strip_prefix("/v1/data/")
         .and_then(|rest| rest.split_once('/'))
-        .context("`value` is expected of a path /v1/data/{type}/{key}")?;
+        .context("`value` requires a path of the form /v1/data/{type}/{key}")?;
     let body = json_body(answer)?;
-    let members = body.as_object().context("no object")?;
+    let members = body.as_object().context("the body is not a JSON object")?;
     let known = members.keys().all(|name| matches!(&**name, "key" | "type" | "value" | "expires_at"));
-    ensure!(known && members.len() >= 3, "not exactly key, type and value in {body}");
+    ensure!(known && members.len() >= 3, "expected exactly the fields key, type and value in {body}");
     ensure!(members.get("type").and_then(Value::as_str) == Some(kind), "type is not {kind:?} in {body}");
     let key = percent_decode(key);
     ensure!(members.get("key").and_then(Value::as_str) == Some(&key), "key is not {key:?} in {body}");
-    let value = members.get("value").context("no value")?;
+    let value = members.get("value").context("the body has no value")?;
     let shown: Vec<_> = values.iter().map(Value::to_string).collect();
-    ensure!(values.contains(value), "the value is {value} in place of {}", shown.join(" or "));
+    ensure!(values.contains(value), "the value is {value} instead of {}", shown.join(" or "));
     Ok(())
 }
 

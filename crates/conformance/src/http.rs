@@ -46,7 +46,8 @@ impl Answer {
 
     /// The body, as JSON.
     pub fn json(&self) -> Result<Value> {
-        serde_json::from_slice(&self.body).with_context(|| format!("no JSON: {}", String::from_utf8_lossy(&self.body)))
+        serde_json::from_slice(&self.body)
+            .with_context(|| format!("the body is not valid JSON: {}", String::from_utf8_lossy(&self.body)))
     }
 
     /// What it tells that a key holds; an error unless it is 200.
@@ -57,6 +58,6 @@ impl Answer {
 
     /// The code of a refusal.
     pub fn code(&self) -> Result<String> {
-        Ok(self.json()?["error"]["code"].as_str().context("no code")?.to_owned())
+        Ok(self.json()?["error"]["code"].as_str().context("the body has no error code")?.to_owned())
     }
 }

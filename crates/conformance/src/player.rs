@@ -79,7 +79,7 @@ impl Player {
     /// One replica, or all that are awake.
     fn asked(&self, to: &str) -> Result<Vec<String>> {
         let labels = if to == "*" { self.stage.awake() } else { vec![to.to_owned()] };
-        ensure!(!labels.is_empty(), "nobody is awake");
+        ensure!(!labels.is_empty(), "no replica is awake");
         Ok(labels)
     }
 
@@ -115,7 +115,11 @@ impl Player {
             check(ask, &path, &answer, &self.variables).with_context(|| outline(&label, &answer))?;
             if ask.to == "*" && ask.status == 200 && ask.has.is_none() {
                 let (first, body) = earlier.get_or_insert_with(|| (label.clone(), answer.body.clone()));
-                ensure!(*body == answer.body, "{first} and {label} answer differently: {}", outline(&label, &answer));
+                ensure!(
+                    *body == answer.body,
+                    "{first} and {label} returned different responses: {}",
+                    outline(&label, &answer)
+                );
             }
             self.keep(ask, &answer)?;
         }
@@ -132,10 +136,18 @@ impl Player {
         let may_write = matches!(request.method.as_str(), "POST" | "PUT" | "DELETE") && request.path != "/v1/read";
         let writes = may_write && answer.status < 400;
         if writes {
-            ensure!(answer.header("dayfly-context").is_some(), "a write without context: {}", outline(label, &answer));
+            ensure!(
+                answer.header("dayfly-context").is_some(),
+                "the response to a write has no dayfly-context header: {}",
+                outline(label, &answer)
+            );
         } else if let Some(before) = before {
             let after = self.root(label)?;
-            ensure!(before == after, "the state has changed, root {before} to {after}: {}", outline(label, &answer));
+            ensure!(
+                before == after,
+                "a read or rejected request changed the state digest from {before} to {after}: {}",
+                outline(label, &answer)
+            );
         }
         Ok(answer)
     }
@@ -169,7 +181,7 @@ impl Player {
 
     fn root(&mut self, label: &str) -> Result<String> {
         let status = self.read(label, "/v1/status", "")?;
-        Ok(status["root"].as_str().context("the status tells no root")?.to_owned())
+        Ok(status["root"].as_str().context("the status has no `root` field")?.to_owned())
     }
 
     /// Every page of a listing.
@@ -182,12 +194,12 @@ impl Player {
             match page.get("next") {
                 None => return Ok(all),
                 Some(next) => {
-                    let next = next.as_str().context("next is no text")?;
+                    let next = next.as_str().context("`next` is not a string")?;
                     query = format!("after={}", percent_encode(next));
                 }
             }
         }
-        bail!("the pages of {path} do not end")
+        bail!("the pagination of {path} does not terminate")
     }
 
     fn settle(&mut self, settle: &Settle) -> Result<()> {
@@ -199,7 +211,7 @@ impl Player {
                 if *there != here {
                     let differs = |key: &&String| there.get(*key) != here.get(*key);
                     let key = there.keys().chain(here.keys()).find(differs);
-                    bail!("{first} and {label} have equal roots and differ at {key:?}");
+                    bail!("{first} and {label} have equal state digests but differ at {key:?}");
                 }
             }
         }
@@ -214,8 +226,8 @@ impl Player {
         }
         let mut contents = BTreeMap::new();
         for key in keys {
-            let kind = key["type"].as_str().context("a key without type")?;
-            let name = key["key"].as_str().context("a key without name")?;
+            let kind = key["type"].as_str().context("a listed key has no type")?;
+            let name = key["key"].as_str().context("a listed key has no name")?;
             let path = format!("/v1/data/{kind}/{}", percent_encode(name));
             let value = self.read(label, &path, "")?;
             ensure!(contents.insert(path, value).is_none(), "{label} lists {key} twice");
@@ -238,17 +250,17 @@ impl Player {
         for label in self.asked(&expected.on)? {
             let members = self.list(&label, "/v1/members", "members")?;
             let names: Vec<_> = members.iter().map(|member| member["name"].as_str().unwrap_or_default()).collect();
-            ensure!(names.is_sorted_by(|a, b| a < b), "the members are not in the order of names: {names:?}");
+            ensure!(names.is_sorted_by(|a, b| a < b), "the members are not sorted by name: {names:?}");
             let states: BTreeMap<_, _> =
                 members.iter().map(|member| (member["name"].as_str().unwrap_or_default(), &member["state"])).collect();
             for (whom, state) in &expected.states {
-                let name = self.stage.name_of(whom)?.context("this stage knows no names")?;
-                let found = states.get(name.as_str()).map_or("gone", |state| state.as_str().unwrap_or("no text"));
-                ensure!(found == state, "{label} holds {whom} for {found} in place of {state}");
+                let name = self.stage.name_of(whom)?.context("this test backend does not know replica names")?;
+                let found = states.get(name.as_str()).map_or("gone", |state| state.as_str().unwrap_or("not a string"));
+                ensure!(found == state, "{label} lists {whom} as {found} instead of {state}");
             }
             let present = states.values().filter(|state| **state != "gone").count();
             if let Some(count) = expected.count {
-                ensure!(present == count, "{label} lists {present} awake or dormant members in place of {count}");
+                ensure!(present == count, "{label} lists {present} awake or dormant members instead of {count}");
             }
         }
         Ok(())
@@ -257,13 +269,13 @@ impl Player {
     fn roots(&mut self, expected: &Roots) -> Result<()> {
         let roots: Vec<_> = expected.labels.iter().map(|label| self.root(label)).collect::<Result<_>>()?;
         let distinct: BTreeSet<_> = roots.iter().collect();
-        ensure!((distinct.len() == 1) == expected.equal, "the roots are {roots:?}");
+        ensure!((distinct.len() == 1) == expected.equal, "unexpected state digests: {roots:?}");
         Ok(())
     }
 
     fn traffic(&mut self, expected: &Traffic) -> Result<()> {
         let to = (expected.to != "*").then_some(expected.to.as_str());
-        let (frames, bytes) = self.stage.traffic(to).context("this stage counts no traffic")?;
+        let (frames, bytes) = self.stage.traffic(to).context("this test backend does not measure traffic")?;
         let checks = [
             (bytes, expected.bytes_at_least, expected.bytes_at_most, "bytes"),
             (frames, expected.frames_at_least, expected.frames_at_most, "frames"),
@@ -279,5 +291,5 @@ impl Player {
 fn outline(label: &str, answer: &Answer) -> String {
     let body = String::from_utf8_lossy(&answer.body);
     let body: String = body.chars().take(600).collect();
-    format!("{label} answered {} {:?} {body}", answer.status, answer.headers)
+    format!("{label} responded with {} {:?} {body}", answer.status, answer.headers)
 }

@@ -84,7 +84,8 @@ fn usual_index() -> String {
 /// Reads every scenario of a folder, in the order of file names. Fails at the first file that is not a proper one, and
 /// where two scenarios share a name.
 pub fn read_folder(folder: &Path) -> Result<Vec<Scenario>> {
-    let entries = fs::read_dir(folder).with_context(|| format!("no scenarios: {}", folder.display()))?;
+    let entries =
+        fs::read_dir(folder).with_context(|| format!("cannot read the scenario directory {}", folder.display()))?;
     let mut files: Vec<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<Result<_>>()?;
     files.retain(|file| file.extension().is_some_and(|extension| extension == "toml"));
     files.sort();
@@ -94,7 +95,7 @@ pub fn read_folder(folder: &Path) -> Result<Vec<Scenario>> {
         let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
         for scenario in parse(&text, &name).with_context(|| format!("in {name}"))? {
             if let Some(twin) = scenarios.iter().find(|other| other.name == scenario.name) {
-                bail!("{} stands in {} and in {name}", scenario.name, twin.file);
+                bail!("the scenario {} is defined in both {} and {name}", scenario.name, twin.file);
             }
             scenarios.push(scenario);
         }
@@ -112,9 +113,9 @@ pub fn parse(text: &str, file: &str) -> Result<Vec<Scenario>> {
 fn resolve(mut table: ScenarioTable, file: &str) -> Result<Scenario> {
     let name = mem::take(&mut table.name);
     let proper = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
-    ensure!(!name.is_empty() && name.bytes().all(proper), "{name:?}: a scenario's name is of a-z, 0-9 and _");
-    ensure!(!table.checks.is_empty() && !table.checks.contains('\n'), "{name}: `checks` is one line");
-    ensure!(table.seeds.is_none_or(|seeds| (1..=100).contains(&seeds)), "{name}: 1 to 100 seeds");
+    ensure!(!name.is_empty() && name.bytes().all(proper), "{name:?}: a scenario name must consist of a-z, 0-9 and _");
+    ensure!(!table.checks.is_empty() && !table.checks.contains('\n'), "{name}: `checks` must be one non-empty line");
+    ensure!(table.seeds.is_none_or(|seeds| (1..=100).contains(&seeds)), "{name}: `seeds` must be from 1 to 100");
     let mut flat = Vec::new();
     unroll(mem::take(&mut table.steps), &mut flat).with_context(|| name.clone())?;
     let read = |(number, table): (usize, toml::Table)| {
@@ -123,7 +124,7 @@ fn resolve(mut table: ScenarioTable, file: &str) -> Result<Scenario> {
         Ok(Line { step, text })
     };
     let steps: Vec<Line> = iter::zip(1.., flat).map(read).collect::<Result<_>>()?;
-    ensure!(steps.iter().any(|line| line.step.looks()), "{name}: no step looks at anything, so it could not fail");
+    ensure!(steps.iter().any(|line| line.step.looks()), "{name}: no step checks anything, so the scenario cannot fail");
     let ScenarioTable { checks, proves, config, one_writer, seeds, .. } = table;
     Ok(Scenario { name, checks, proves, file: file.to_owned(), config, one_writer, seeds, steps })
 }

@@ -173,12 +173,15 @@ fn act(act: Act) -> Step {
 }
 
 fn asks(mut table: toml::Table, verb: &str) -> Result<Step> {
-    ensure!(!table.contains_key("method"), "the method is the verb, or the value of `request`");
+    ensure!(
+        !table.contains_key("method"),
+        "`method` is not allowed: use the method as the verb, or as the value of `request`"
+    );
     let target = table.remove(verb).context("the verb was found before")?;
     if verb == "request" {
         table.insert("method".to_owned(), target);
     } else {
-        ensure!(!table.contains_key("path"), "the path is the value of `{verb}`");
+        ensure!(!table.contains_key("path"), "`path` is not allowed: put the path in the value of `{verb}`");
         table.insert("method".to_owned(), verb.to_uppercase().into());
         table.insert("path".to_owned(), target);
     }
@@ -189,10 +192,16 @@ fn asks(mut table: toml::Table, verb: &str) -> Result<Step> {
         || ask.has.is_some()
         || !ask.at_least.is_empty()
         || !ask.at_most.is_empty();
-    ensure!((ask.status >= 400) == ask.error.is_some(), "an expected `error` belongs to a status of 400 or more");
-    ensure!(ask.status < 400 || !looks_at_body, "a refused request is expected by `error` and `message`");
-    ensure!(ask.status >= 400 || ask.message.is_none(), "`message` belongs to `error`");
-    ensure!(ask.method != "GET" || ask.status >= 304 || looks_at_body, "say what the answer to a GET must hold");
+    ensure!((ask.status >= 400) == ask.error.is_some(), "`error` must be set if and only if `status` is 400 or more");
+    ensure!(
+        ask.status < 400 || !looks_at_body,
+        "check an error response with `error` and `message`, not with body expectations"
+    );
+    ensure!(ask.status >= 400 || ask.message.is_none(), "`message` requires `error`");
+    ensure!(
+        ask.method != "GET" || ask.status >= 304 || looks_at_body,
+        "a successful GET must have an expectation about the response body"
+    );
     Ok(Step::Ask(Box::new(ask)))
 }
 
@@ -202,7 +211,7 @@ impl Step {
         let verbs: Vec<_> = VERBS.iter().filter(|(verb, _)| table.contains_key(*verb)).collect();
         let [(_, read)] = verbs[..] else {
             let known: Vec<_> = VERBS.iter().map(|(verb, _)| *verb).collect();
-            bail!("a step has exactly one verb of {}", known.join(", "));
+            bail!("a step must have exactly one of these verbs: {}", known.join(", "));
         };
         let step = read(table)?;
         if let Self::Act(act) = &step {

@@ -64,7 +64,7 @@ impl Text {
             Self::Pieces(pieces) => {
                 for piece in pieces {
                     piece.append(&mut out, variables)?;
-                    ensure!(out.len() <= TEXT_BYTES_MAX, "a text of more than {TEXT_BYTES_MAX} bytes");
+                    ensure!(out.len() <= TEXT_BYTES_MAX, "the generated text exceeds {TEXT_BYTES_MAX} bytes");
                 }
             }
         }
@@ -85,7 +85,7 @@ impl Piece {
                 let text = expand(&piece.each, variables)?;
                 ensure!(
                     (text.len() + piece.join.len()).saturating_mul(piece.times) <= TEXT_BYTES_MAX,
-                    "a text of more than {TEXT_BYTES_MAX} bytes"
+                    "the generated text exceeds {TEXT_BYTES_MAX} bytes"
                 );
                 for number in 0..piece.times {
                     if number > 0 {
@@ -109,7 +109,7 @@ pub fn expand(text: &str, variables: &Variables) -> Result<String> {
         let from = &rest[at + 2..];
         let Some(end) = from.find('}') else { bail!("`${{` without `}}` in {text:?}") };
         let name = &from[..end];
-        out.push_str(variables.get(name).with_context(|| format!("no variable is called {name:?}"))?);
+        out.push_str(variables.get(name).with_context(|| format!("unknown variable {name:?}"))?);
         rest = &from[end + 1..];
     }
     out.push_str(rest);

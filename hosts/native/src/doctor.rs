@@ -13,29 +13,30 @@ use crate::replica;
 use crate::settings::{Doctor, Given, masked};
 
 const HELP: &str = "\
-It looks at the broker, and tries with a queue and an exchange of its own, which it deletes again, what replicas do;
-with --broker-log also with a stream. It changes nothing of the cluster's.
+Inspects the broker and tests the operations that replicas need, using a temporary queue and exchange
+(and a temporary stream with --broker-log). It does not change the cluster's queues or data.
 
-Each line begins with:
-  ok    as it should be
-  warn  a cluster runs; read what follows
-  fail  no cluster runs, or none with --broker-log, or the broker drops confirmed writes
+Each line starts with a result:
+  ok    the check passed
+  warn  a cluster can run, but read the advice
+  fail  a cluster cannot run (or not with --broker-log), or the broker drops confirmed writes
 
-AMQP cannot list queues, so inboxes are checked only for the replicas that --inbox names.
+AMQP cannot list queues, so only the inboxes named by --inbox are checked.
 
 Examples:
   dayfly doctor --broker amqp://me:secret@broker.example/
   dayfly doctor --json | jq -r '.checks[] | select(.verdict != \"ok\") | .what'
 
-With --json: {\"healthy\",\"checks\":[{\"verdict\",\"what\",\"advice\"},…]}; advice is null if there is nothing to do.
+With --json, the output is {\"healthy\",\"checks\":[{\"verdict\",\"what\",\"advice\"},…]}.
+advice is null if no action is needed.
 
-Exit codes: 0 nothing fails, 1 something fails, 2 wrong usage";
+Exit codes: 0 no check failed, 1 a check failed, 2 usage error";
 
-/// Check whether a broker can carry a cluster, and say what to do if not
+/// Check that a RabbitMQ broker is set up for Dayfly, and suggest fixes
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct DoctorArgs {
-    /// Also check the inbox of the replica with this name; may be given several times
+    /// Also check the inbox of the replica with this name; repeatable
     #[arg(long, value_name = "NAME")]
     inbox: Vec<String>,
 
@@ -98,13 +99,13 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let mut checks = match runtime.block_on(amqp::inspect_with_inboxes(&config, &args.inbox)) {
         Ok((inspection, limits)) => {
-            let mut checks = vec![ok(format!("{} answers as {}", masked(&config.url), inspection.product))];
+            let mut checks = vec![ok(format!("connected to {} ({})", masked(&config.url), inspection.product))];
             checks.extend(examine(&inspection, &limits, &config));
             checks
         }
         Err(error) => vec![unreached(&config, &error)],
     };
-    checks.extend(replica::open_to_all(&values).map(|what| warn(what, "make a key with `dayfly token key`")));
+    checks.extend(replica::open_to_all(&values).map(|what| warn(what, "create a key with `dayfly token key`")));
     let healthy = checks.iter().all(|check| check.verdict != Verdict::Fail);
     print(&checks, healthy, args.json)?;
     Ok(if healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -134,11 +135,13 @@ fn unreached(config: &AmqpConfig, error: &BrokerError) -> Check {
         ),
         // The reason names the limit.
         BrokerError::Unreachable(reason) if reason.contains("takes no more connections") => None,
-        BrokerError::Unreachable(_) => Some("is the broker running, and its address and port those of --broker?"),
-        BrokerError::Refused(_) => {
-            Some("mend what it says: user and password, vhost (the path of the URL), certificates")
+        BrokerError::Unreachable(_) => {
+            Some("check that the broker is running, and that --broker has the right host and port")
         }
-        BrokerError::TakenOver => Some("end whoever uses the same name"),
+        BrokerError::Refused(_) => {
+            Some("check the user and password, the vhost (the path of the URL) and the certificates")
+        }
+        BrokerError::TakenOver => Some("stop the other replica that uses the same name"),
     };
     let said = match error {
         // It can be reached.
@@ -156,21 +159,25 @@ fn examine(inspection: &Inspection, limits: &FiniteLimits, config: &AmqpConfig) 
     let channels = inspection.channel_max;
     checks.push(if channels == 0 || channels >= CHANNELS_MIN {
         let bound = if channels == 0 { "any number of".to_owned() } else { format!("{channels}") };
-        ok(format!("{bound} channels a connection: a replica takes {CHANNELS_MIN}"))
+        ok(format!("{bound} channels per connection: a replica needs {CHANNELS_MIN}"))
     } else {
-        fail(format!("{channels} channels a connection"), "set channel_max of the broker to at least 2")
+        fail(format!("{channels} channels per connection"), "set the broker's channel_max to at least 2")
     });
-    checks.push(ok(format!("frames of {} bytes: longer messages are cut and joined", inspection.frame_max)));
+    checks.push(ok(format!(
+        "AMQP frame size of {} bytes: longer messages are split and reassembled",
+        inspection.frame_max
+    )));
     let heartbeat = inspection.heartbeat_s;
     checks.push(if HEARTBEAT_S.contains(&heartbeat) {
         ok(format!("a heartbeat of {heartbeat} s"))
     } else if heartbeat == 0 {
         warn(
             "no heartbeat".to_owned(),
-            "set heartbeat of the broker to 20: without, what a dead replica held waits until its connection is missed",
+            "set the broker's heartbeat to 20; without heartbeats, messages held by a dead replica are not \
+             redelivered until the broker notices the lost connection",
         )
     } else {
-        warn(format!("a heartbeat of {heartbeat} s"), "set heartbeat of the broker to something from 5 to 120")
+        warn(format!("a heartbeat of {heartbeat} s"), "set the broker's heartbeat to between 5 and 120 seconds")
     });
     checks.extend(inspection.found.iter().map(|found| match limits.get(&found.name) {
         Some(limit) => finite_delivery_limit(found, *limit),
@@ -184,12 +191,12 @@ fn version(product: &str, version: &str) -> Check {
     let parsed = numbers.next().flatten().zip(numbers.next().flatten());
     let what = format!("version {version}");
     let Some(parsed) = parsed.filter(|_| product.eq_ignore_ascii_case("rabbitmq")) else {
-        return warn(format!("{product} {version}"), "only RabbitMQ from 3.10 on is known to do what replicas ask for");
+        return warn(format!("{product} {version}"), "only RabbitMQ 3.10 and later are known to work with Dayfly");
     };
     if parsed >= VERSION_MIN {
         ok(what)
     } else {
-        fail(what, "install RabbitMQ 3.10 or later: streams and inboxes do not behave as needed before")
+        fail(what, "install RabbitMQ 3.10 or later: earlier versions lack stream and queue behaviour that Dayfly needs")
     }
 }
 
@@ -198,7 +205,7 @@ fn permission(permission: &Permission) -> Check {
         None => ok(format!("this user may {}", permission.what)),
         Some(reason) => {
             let advice = if permission.what.contains("stream") {
-                "enable streams (RabbitMQ 3.10 or later, feature flag stream_queue), or do without --broker-log"
+                "enable streams (RabbitMQ 3.10 or later, feature flag stream_queue), or run without --broker-log"
             } else if reason.contains("overflow") {
                 "give the queues `^dayfly\\..*\\.node\\.` a policy of higher priority that sets no overflow"
             } else {
@@ -213,25 +220,26 @@ fn permission(permission: &Permission) -> Check {
 fn leftover(found: &Found, cluster: &str) -> Check {
     let name = &found.name;
     if !found.exists {
-        return ok(format!("{name} is absent: the first replica makes it"));
+        return ok(format!("{name} does not exist yet: the first replica will declare it"));
     }
     match &found.flaw {
         Some(Flaw::Down(said)) => {
-            let advice = "start that node of the broker again. With --queue-type quorum, and three nodes, a cluster goes on while \
-                          one is down";
-            return fail(format!("{name} is out of reach: {said}"), advice);
+            let advice = "restart that broker node. With --queue-type quorum and three broker nodes, a cluster keeps \
+                 working while one is down";
+            return fail(format!("{name} is unavailable: {said}"), advice);
         }
         Some(Flaw::OtherType) => {
             let advice = format!(
-                "it works as it is. To have it made anew as --queue-type says, `dayfly purge --cluster {cluster}` with all \
-                 inboxes, and --force while replicas run: they heal that, but a log goes too"
+                "the queue still works. To recreate it with the type in --queue-type, run `dayfly purge \
+                 --cluster {cluster}` including all inboxes. Add --force if replicas are running: they \
+                 declare their queues again, but the broker log is deleted too"
             );
-            return warn(format!("{name} exists as a queue of another type, and keeps it"), &advice);
+            return warn(format!("{name} already exists with a different queue type, which it keeps"), &advice);
         }
         None => {}
     }
     let (Some(messages), Some(consumers)) = (found.messages, found.consumers) else {
-        return ok(format!("{name} is there"));
+        return ok(format!("{name} exists"));
     };
     let what = format!("{name}: {messages} messages, {consumers} consumers");
     // The log is there to keep messages, and is read by newcomers alone.
@@ -239,12 +247,14 @@ fn leftover(found: &Found, cluster: &str) -> Check {
         return ok(what);
     }
     if consumers == 0 && messages > 0 {
-        let advice =
-            format!("no replica lives; a new one takes them in, or `dayfly purge --cluster {cluster}` removes them");
+        let advice = format!(
+            "no replica is consuming these messages; start one to apply them, or run `dayfly purge --cluster \
+                 {cluster}` to delete them"
+        );
         return warn(what, &advice);
     }
     if messages > WAITING_MANY {
-        return warn(what, "the replicas do not keep up: more of them, or a longer --burst-ms");
+        return warn(what, "the replicas are not keeping up: add replicas, or increase --burst-ms");
     }
     ok(what)
 }

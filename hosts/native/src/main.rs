@@ -36,41 +36,41 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const AFTER_HELP: &str = "\
 Examples:
-  dayfly up --replicas 8                         a cluster of eight replicas on 127.0.0.1:8080
-  dayfly update pncounter visits increment 3     count
-  dayfly update orset tags add red green         add two elements
-  dayfly get orset tags                          read them, one a line
-  dayfly get orset tags --json                   the same as JSON
-  dayfly watch orset tags                        the same again whenever it changes
-  dayfly keys --prefix vis                       which keys there are
-  dayfly view watch leaders                      the result of a query, whenever it changes
-  dayfly load operations.jsonl                   many operations from a file
-  dayfly node --broker amqp://me:secret@host/    one replica of a cluster that spans machines, over RabbitMQ
-  dayfly keep lambda:dayfly@eu-west-1=4          four replicas of a function on AWS Lambda, kept awake
-  dayfly doctor --broker amqp://me:secret@host/  whether that broker can carry it
-  dayfly experiment run gset                     a replication experiment: real replicas in a modelled world
-  dayfly conformance --url https://host/         whether a deployment keeps what docs/reference/http-api.md promises
-  dayfly token make --may read --prefix cart/    an access token, for a cluster with --token-keys
-  dayfly config                                  what holds, and where it came from
+  dayfly up --replicas 8                         run eight replicas on 127.0.0.1:8080
+  dayfly update pncounter visits increment 3     increment a counter
+  dayfly update orset tags add red green         add two elements to a set
+  dayfly get orset tags                          print the set, one element per line
+  dayfly get orset tags --json                   print the set as JSON
+  dayfly watch orset tags                        print the set whenever it changes
+  dayfly keys --prefix vis                       list the keys with a prefix
+  dayfly view watch leaders                      print the result of a view whenever it changes
+  dayfly load operations.jsonl                   apply operations from a file
+  dayfly node --broker amqp://me:secret@host/    run one replica of a RabbitMQ-connected cluster
+  dayfly keep lambda:dayfly@eu-west-1=4          keep four replicas awake on AWS Lambda
+  dayfly doctor --broker amqp://me:secret@host/  check that a broker is set up for Dayfly
+  dayfly experiment run gset                     run real replicas on a simulated network
+  dayfly conformance --url https://host/         test a deployment against the HTTP API specification
+  dayfly token make --may read --prefix cart/    create an access token for a cluster with --token-keys
+  dayfly config                                  show each setting and its source
 
 Exit codes:
-  0    done
-  1    the cluster or the broker refused, or answered with an error; `load`: some lines were refused; `doctor`:
-       something is wrong; `keep`: every target refused; `conformance`: a scenario failed
-  2    wrong usage: nothing was sent
-  3    not reachable: nothing listens at the URL, or the answer to a reading request did not come
+  0    success
+  1    the cluster or the broker returned an error; `load`: some lines were rejected; `doctor`: a check
+       failed; `keep`: every target rejected its requests; `conformance`: a scenario failed
+  2    usage error; nothing was sent
+  3    unreachable: the connection failed, or a read got no response
   4    no such key, view or trigger (`get`)
-  5    in doubt: a write was sent and its outcome is not known, or it is applied but not confirmed yet
-  6    another replica took the name (`node`)
-  130  interrupted (`load`, `experiment`, `conformance`), or ended by a second signal (`node`, `up`, `keep`)";
+  5    a write was sent but its outcome is unknown, or it was applied but is not confirmed yet
+  6    another replica took over this replica's name (`node`)
+  130  interrupted (`load`, `experiment`, `conformance`), or stopped by a second signal (`node`, `up`, `keep`)";
 
-/// Dayfly, a database of counters, sets, registers, flags and maps that merge. Its replicas are short-lived functions.
+/// Dayfly is a replicated CRDT database whose replicas can run in short-lived serverless functions.
 ///
-/// `up` runs a cluster in one process, `node` one replica of a cluster that is joined by RabbitMQ; `keep` keeps
-/// replicas on AWS Lambda and elsewhere awake; `precompile` makes what a host without a compiler runs; `experiment` runs
-/// thousands of replicas in a modelled world; `conformance` checks any deployment. `doctor` and `purge` look after the broker, `config` after the settings. The other commands are a client and speak HTTP to any
-/// Dayfly cluster, by default the one that `up` runs on this machine. The full HTTP interface is described in
-/// docs/reference/http-api.md.
+/// `up` runs a cluster in one process, and `node` runs one replica of a cluster connected by
+/// RabbitMQ. `keep` keeps serverless replicas awake. `doctor` and `purge` maintain the broker, and
+/// `config` shows the settings. Commands such as `get`, `update` and `watch` are HTTP clients for
+/// any Dayfly cluster, by default the local one that `up` runs. docs/reference/http-api.md
+/// describes the HTTP API.
 #[derive(Debug, Parser)]
 #[command(name = "dayfly", version, after_help = AFTER_HELP, arg_required_else_help = true)]
 struct Program {

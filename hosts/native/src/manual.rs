@@ -8,11 +8,11 @@ use anyhow::{Context, Result};
 use clap::{Args, Command};
 use clap_complete::Shell;
 
-/// Print completions for a shell
+/// Print a shell completion script
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  source <(dayfly completions bash)")]
 pub struct CompletionsArgs {
-    /// The shell
+    /// Shell to generate completions for
     shell: Shell,
 }
 
@@ -20,7 +20,8 @@ pub struct CompletionsArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  dayfly man ~/.local/share/man/man1")]
 pub struct ManArgs {
-    /// Where to write them; it is created if it is missing
+    /// Output directory; created if it does not exist
+    #[arg(value_name = "DIR")]
     folder: PathBuf,
 }
 

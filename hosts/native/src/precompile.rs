@@ -11,29 +11,30 @@ use dayfly_engine::{Limits, Runtime, Target};
 use crate::COMPONENT;
 
 const HELP: &str = "\
-It compiles the component that this program carries, and writes two files into DIR, which it makes if need be:
-  replica.cwasm    the machine code, which a host maps into its memory
-  replica.sha256   the SHA-256 of the component that it was made of
+Compiles the replica component embedded in this binary and writes two files to DIR, creating it if needed:
+  replica.cwasm    the machine code, which a host maps into memory
+  replica.sha256   the SHA-256 hash of the source component
 
-They fit hosts of the same version of Dayfly, which refuse others. The same component gives the same bytes on every
-machine. `cargo xtask package lambda` puts them into the zip for AWS Lambda.
+Only hosts of the same Dayfly version accept these files. The output is reproducible: the same component
+compiles to the same bytes on every machine. `cargo xtask package lambda` puts both files in the Lambda zip.
 
 Examples:
-  dayfly precompile build/                   for x86-64 with AVX2: any that Lambda has, and most of the last ten years
-  dayfly precompile --target arm64 build/    for 64-bit ARM; needs a program that was built with the cargo feature
-                                             compiler-arm64, or on such a machine
+  dayfly precompile build/                   for x86-64 with AVX2: all of Lambda's x86-64 CPUs, and most
+                                             CPUs of the last ten years
+  dayfly precompile --target arm64 build/    for 64-bit ARM; needs an ARM machine, or a binary built with
+                                             the Cargo feature compiler-arm64
 
-Exit codes: 0 written; 1 not compiled, or not written; 2 wrong usage";
+Exit codes: 0 success, 1 compiling or writing failed, 2 usage error";
 
 /// Compile the replica component to machine code, for a host without a compiler
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct PrecompileArgs {
-    /// The processors to compile for
+    /// CPU architecture to compile for
     #[arg(long, value_enum, default_value_t = Processor::X86_64)]
     target: Processor,
 
-    /// The folder to write into
+    /// Output directory
     #[arg(value_name = "DIR")]
     folder: PathBuf,
 }

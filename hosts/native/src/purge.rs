@@ -17,41 +17,43 @@ use crate::replica;
 use crate::settings::{Given, Purge, masked};
 
 const HELP: &str = "\
-It removes the cluster's exchange, its queues anyone and combiner, its log, and inboxes. With them goes every message
-that waits there: what no replica has taken in is lost, and with the log the database, if no replica lives.
+Deletes the cluster's exchange, its `anyone` and `combiner` queues, its broker log and its inboxes, with
+all messages in them. Writes that no replica has received are lost. If the broker log holds the only copy
+of the database, the database is lost too.
 
-AMQP cannot list queues. Inboxes are removed that --inbox names, and with --management all of the cluster's; others
-vanish by themselves once nobody has used them for the retention.
+AMQP cannot list queues, so name the inboxes with --inbox, or use --management to find all of them. Any
+other inbox expires once it has been unused for the retention period.
 
-It refuses while replicas are attached, unless forced. Replicas that run make again what they need.
+The command fails while replicas are connected, unless you pass --force. Running replicas declare the
+queues that they need again.
 
 Examples:
   dayfly purge --cluster test
   dayfly purge --cluster test --management http://me:secret@broker.example:15672 --yes
 
-With --json: {\"removed\":[{\"name\",\"messages\"},…]}
+With --json, the output is {\"removed\":[{\"name\",\"messages\"},…]}.
 
-Exit codes: 0 done, or nothing was there; 1 refused, by you or because replicas are attached; 2 wrong usage;
-3 not reachable";
+Exit codes: 0 success, or nothing to delete; 1 not confirmed, or replicas are connected; 2 usage error;
+3 unreachable";
 
-/// Remove what a cluster left on its broker, after asking
+/// Delete a cluster's queues and messages from the broker, after confirmation
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct PurgeArgs {
-    /// Also the inbox of the replica of this name; may be given several times
+    /// Also delete the inbox of the replica with this name; repeatable
     #[arg(long, value_name = "NAME")]
     inbox: Vec<String>,
 
-    /// RabbitMQ's management plug-in, to find all inboxes: http://USER:PASSWORD@HOST:PORT. User and password are by
-    /// default the broker's
+    /// URL of RabbitMQ's management API, used to find all inboxes: http://USER:PASSWORD@HOST:PORT.
+    /// The user and password default to those of --broker
     #[arg(long, value_name = "URL", env = "DAYFLY_MANAGEMENT", hide_env_values = true)]
     management: Option<String>,
 
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(long, short = 'y')]
     yes: bool,
 
-    /// Also while replicas are attached
+    /// Delete even while replicas are connected
     #[arg(long)]
     force: bool,
 
@@ -70,14 +72,15 @@ pub fn run(args: &PurgeArgs) -> anyhow::Result<ExitCode> {
     let values = crate::settings::load(&args.given)?;
     let config = replica::amqp_needed(&values)?;
     // Before anything is looked at: a program that cannot answer is told at once.
-    let reason = "this is no terminal, so nobody can be asked: give --yes to remove without asking";
+    let reason =
+        "cannot prompt for confirmation because standard input is not a terminal: pass --yes to skip the prompt";
     ensure!(args.yes || io::stdin().is_terminal(), Failure::Usage(reason.to_owned()));
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let inspection = runtime.block_on(amqp::inspect(&config)).map_err(|error| replica::broker_failure(&error))?;
     let mut inboxes = args.inbox.clone();
     if let Some(url) = &args.management {
         for (name, consumers) in Management::new(url, &config)?.inboxes(&config.cluster)? {
-            let what = || format!("the inbox of {name} has a consumer, or had one some seconds ago");
+            let what = || format!("the inbox of {name} has a consumer, or had one a few seconds ago");
             ensure!(consumers == 0 || args.force, attached(&what()));
             if !inboxes.contains(&name) {
                 inboxes.push(name);
@@ -96,20 +99,20 @@ pub fn run(args: &PurgeArgs) -> anyhow::Result<ExitCode> {
     report(&purged.removed, args.json)?;
     if args.management.is_none() && !args.json {
         eprintln!(
-            "dayfly: inboxes that were not named vanish by themselves, once nobody has used them for the retention \
-             (--management finds them all)"
+            "dayfly: any inboxes not named by --inbox will expire once they have been unused for the \
+             retention period (use --management to delete all of them)"
         );
     }
     Ok(ExitCode::SUCCESS)
 }
 
 fn attached(what: &str) -> Failure {
-    Failure::Denied(format!("replicas are attached ({what}): end them first, or give --force"))
+    Failure::Denied(format!("replicas are connected ({what}): stop them first, or pass --force"))
 }
 
 fn confirmed(config: &AmqpConfig, found: &[Found], inboxes: &[String]) -> io::Result<bool> {
     let mut out = io::stderr().lock();
-    writeln!(out, "On {} there are, of the cluster {}:", masked(&config.url), config.cluster)?;
+    writeln!(out, "The broker {} has these resources of the cluster {}:", masked(&config.url), config.cluster)?;
     for found in found.iter().filter(|found| found.exists) {
         let messages = found.messages.map_or_else(String::new, |messages| format!(", {messages} messages"));
         writeln!(out, "  {}{messages}", text::printable(&found.name))?;
@@ -117,7 +120,7 @@ fn confirmed(config: &AmqpConfig, found: &[Found], inboxes: &[String]) -> io::Re
     if !inboxes.is_empty() {
         writeln!(out, "  and the inboxes of {}", text::printable(&inboxes.join(", ")))?;
     }
-    write!(out, "Remove all that, and what is in it? Type the cluster's name: ")?;
+    write!(out, "To delete them and their messages, type the cluster's name: ")?;
     out.flush()?;
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;
@@ -136,7 +139,7 @@ fn report(removed: &[Found], json: bool) -> io::Result<()> {
         writeln!(out, "removed {}{messages}", text::printable(&found.name))?;
     }
     if removed.is_empty() {
-        writeln!(out, "nothing was there")?;
+        writeln!(out, "nothing to remove")?;
     }
     Ok(())
 }
@@ -187,7 +190,7 @@ impl Management {
             return Err(failed(format!(
                 "HTTP status {status}: {}",
                 match status {
-                    401 => "wrong user or password, or one without the tag `management`",
+                    401 => "wrong user or password, or the user lacks the `management` tag",
                     404 => "no such vhost, or no management plug-in",
                     _ => "see the broker's log",
                 }
@@ -195,7 +198,7 @@ impl Management {
         }
         let body = answer.body_mut().with_config().limit(MANAGEMENT_BYTES_MAX).read_to_string();
         let queues: Value = serde_json::from_str(&body.map_err(|error| failed(error.to_string()))?)
-            .map_err(|_| failed("it is no list of queues".to_owned()))?;
+            .map_err(|_| failed("the response is not a list of queues".to_owned()))?;
         let prefix = format!("dayfly.{cluster}.node.");
         let inbox = |queue: &Value| {
             let name = queue["name"].as_str()?.strip_prefix(&prefix)?;

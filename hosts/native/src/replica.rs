@@ -60,7 +60,7 @@ pub fn runtime(values: &Values, limits: Limits) -> anyhow::Result<Runtime> {
     let [token_keys, cluster_keys] = [&TOKEN_KEYS, &CLUSTER_KEYS].map(|keys| values.secret_given(keys).cloned());
     let keys = Keys { cluster: values.text(&CLUSTER).to_owned(), token_keys, cluster_keys };
     let runtime = Runtime::new(COMPONENT, Limits { instances: limits.instances + 1, ..limits });
-    let runtime = runtime.context("the replica component cannot be run")?.with_key_limits(key_limits(values));
+    let runtime = runtime.context("cannot load the replica component")?.with_key_limits(key_limits(values));
     runtime.with_keys(keys).map_err(anyhow::Error::msg)
 }
 
@@ -68,7 +68,8 @@ pub fn runtime(values: &Values, limits: Limits) -> anyhow::Result<Runtime> {
 pub fn open_to_all(values: &Values) -> Option<String> {
     let address = values.address(&LISTEN);
     let is_open = !address.ip().is_loopback() && values.secret_given(&TOKEN_KEYS).is_none();
-    is_open.then(|| format!("without --token-keys whoever reaches {address} can read, change and delete everything"))
+    is_open
+        .then(|| format!("without --token-keys, anyone who can reach {address} can read, change and delete all data"))
 }
 
 /// How a standing replica is run, without a name and without stored state.
@@ -116,7 +117,8 @@ pub async fn listen(values: &Values) -> anyhow::Result<(TcpListener, String)> {
         tracing::warn!("{warning}");
     }
     let listener = TcpListener::bind(address).await;
-    let listener = listener.with_context(|| format!("cannot listen on {address} (another address: --listen)"))?;
+    let listener =
+        listener.with_context(|| format!("cannot listen on {address} (use --listen to choose another address)"))?;
     let url = format!("http://{}", listener.local_addr()?);
     Ok((listener, url))
 }
@@ -131,7 +133,7 @@ pub fn run_on_threads<F: Future<Output = anyhow::Result<()>>>(
     let threads = |name, number: Option<usize>| {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         number.map(|number| builder.worker_threads(number));
-        builder.thread_name(name).enable_all().build().context("no threads to be had")
+        builder.thread_name(name).enable_all().build().context("cannot start worker threads")
     };
     let (behind, front) = (threads("replica", replicas)?, threads("http", sockets)?);
     let ended = front.block_on(run(behind.handle().clone()));
@@ -221,7 +223,8 @@ pub fn bounded(values: &Values, config: AmqpConfig) -> AmqpConfig {
 
 /// As [`amqp`], for commands that are of no use without.
 pub fn amqp_needed(values: &Values) -> Result<AmqpConfig, Failure> {
-    let missing = "no broker: give --broker amqp://USER:PASSWORD@HOST, or DAYFLY_BROKER, or `broker` in dayfly.toml";
+    let missing = "no broker is configured: pass --broker amqp://USER:PASSWORD@HOST, or set DAYFLY_BROKER or \
+        `broker` in dayfly.toml";
     amqp(values).ok_or_else(|| Failure::Usage(missing.to_owned()))
 }
 

@@ -15,17 +15,17 @@ use crate::settings::{Given, Token};
 
 const HELP: &str = "\
 Examples:
-  export DAYFLY_TOKEN_KEYS=$(dayfly token key)             for the replicas, and for making tokens
-  export DAYFLY_CLUSTER_KEYS=$(dayfly token key cluster)   seals frames and stored state
-  export DAYFLY_TOKEN=$(dayfly token make --may all)       for the client commands
+  export DAYFLY_TOKEN_KEYS=$(dayfly token key)             the key that signs and verifies access tokens
+  export DAYFLY_CLUSTER_KEYS=$(dayfly token key cluster)   the key that encrypts frames and checkpoints
+  export DAYFLY_TOKEN=$(dayfly token make --may all)       an access token for the client commands
   dayfly token make --may read,write --prefix cart/anna/ --for 15m
-  dayfly token make --may watch --prefix online --for 10m  a ticket for a browser's EventSource
-  dayfly token make --may read,watch --type view           views, and not the keys behind them
+  dayfly token make --may watch --prefix online --for 10m  a token for a browser's EventSource
+  dayfly token make --may read,watch --type view           access to views but not to their source keys
   dayfly token explain
 
-Exit codes: 0 done, 1 the token is not valid (`explain`), 2 wrong usage";
+Exit codes: 0 success, 1 the token is not valid (`explain`), 2 usage error";
 
-/// Make keys and access tokens, and explain tokens
+/// Create keys and access tokens, and inspect tokens
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct TokenArgs {
@@ -35,14 +35,14 @@ pub struct TokenArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Print a new key
+    /// Generate and print a key
     Key {
         #[arg(default_value = "hs256")]
         kind: KeyKind,
     },
-    /// Print a token, signed by the first of --token-keys
+    /// Print a new access token, signed with the first key in --token-keys
     Make(MakeArgs),
-    /// Say what a token permits; with --token-keys also whether its signature is right
+    /// Show what an access token permits, and verify its signature if --token-keys is set
     Explain {
         #[arg(env = "DAYFLY_TOKEN", hide_env_values = true)]
         token: Secret,
@@ -53,9 +53,10 @@ enum Command {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum KeyKind {
-    /// A secret for --token-keys, which signs and verifies
+    /// A shared secret for --token-keys, which both signs and verifies tokens
     Hs256,
-    /// Two lines for --token-keys: the private key for whoever makes tokens, and the public one for replicas
+    /// A key pair for --token-keys on two lines: the private key for the token issuer, then the
+    /// public key for replicas
     Ed25519,
     /// A key for --cluster-keys
     Cluster,
@@ -63,32 +64,32 @@ enum KeyKind {
 
 #[derive(Debug, Args)]
 struct MakeArgs {
-    /// What it permits, separated by commas
+    /// Rights to grant, separated by commas
     #[arg(long, value_name = "RIGHT", required = true, value_delimiter = ',')]
     #[arg(value_parser = ["read", "write", "delete", "watch", "admin", "all"])]
     may: Vec<String>,
 
-    /// Only on keys and views whose names begin with this; repeatable
+    /// Restrict the token to keys and views with this name prefix; repeatable
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     prefix: Vec<String>,
 
-    /// Only on keys of these types, separated by commas; `view` stands for views
+    /// Restrict the token to these data types, separated by commas; use `view` for views
     #[arg(long = "type", value_name = "TYPE", value_delimiter = ',')]
     types: Option<Vec<String>>,
 
-    /// Whose token it is. Each subject has idempotency keys of its own
+    /// User that the token identifies. Idempotency keys are scoped to the subject
     #[arg(long, value_name = "TEXT")]
     subject: Option<String>,
 
-    /// Only for pages of this origin, such as `https://shop.example`; repeatable
+    /// Restrict the token to web pages from this origin, such as `https://shop.example`; repeatable
     #[arg(long, value_name = "ORIGIN")]
     origin: Option<Vec<String>>,
 
-    /// Only for the cluster of this name; repeatable
+    /// Restrict the token to the cluster with this name; repeatable
     #[arg(long, value_name = "CLUSTER")]
     audience: Option<Vec<String>>,
 
-    /// How long it is valid: seconds, or with a unit as in 90s, 10m, 2h; a year at most
+    /// Lifetime of the token, in seconds or with a unit: 90s, 10m, 2h; at most one year
     #[arg(long = "for", value_name = "DURATION", default_value = "1h", value_parser = duration)]
     lasts: Duration,
 
@@ -125,7 +126,7 @@ fn keys(given: &Given<Token>) -> Result<Option<TokenKeys>, Failure> {
 }
 
 fn make(args: &MakeArgs) -> Result<String, Failure> {
-    let missing = "no key: give DAYFLY_TOKEN_KEYS or --token-keys; `dayfly token key` makes one";
+    let missing = "no signing key: set DAYFLY_TOKEN_KEYS or --token-keys; create a key with `dayfly token key`";
     let keys = keys(&args.given)?.ok_or_else(|| Failure::Usage(missing.to_owned()))?;
     let is_named = |right: &Right| args.may.iter().any(|name| name == "all" || *name == right.to_string());
     let grant = |prefix: &String| Grant {
@@ -160,9 +161,9 @@ fn explain(token: &str, keys: Option<TokenKeys>, out: &mut impl Write) -> Result
     line("clusters", &all_or(&claims.aud))?;
     line("origins", &all_or(&claims.origins))?;
     let verified = keys.map(|keys| keys.verify(token)).transpose().map_err(invalid)?;
-    line("signature", if verified.is_some() { "right" } else { "not checked: there are no --token-keys" })?;
+    line("signature", if verified.is_some() { "right" } else { "not checked: --token-keys is not set" })?;
     let (now, from) = (SystemWorld.now_ms() / 1_000, claims.nbf.unwrap_or(0));
     ensure!(now < claims.exp, invalid(format!("it expired {} s ago", now - claims.exp)));
-    ensure!(now >= from, invalid(format!("it will be in {} s", from - now)));
+    ensure!(now >= from, invalid(format!("it becomes valid in {} s", from - now)));
     Ok(line("expires", &format!("in {} s", claims.exp - now))?)
 }

@@ -15,19 +15,20 @@ use super::Failure;
 
 #[derive(Clone, Debug, Args)]
 pub struct AccessArgs {
-    /// An access token, as `dayfly token make` prints it; better given by the variable than by the flag
+    /// Access token from `dayfly token make`. Prefer the environment variable to the flag
     #[arg(long, env = "DAYFLY_TOKEN", hide_env_values = true, value_name = "JWT")]
     token: Option<Secret>,
 
-    /// A header of each request, such as `x-api-key: …`; repeatable
+    /// Extra header for every request, such as `x-api-key: …`; repeatable
     #[arg(long, value_name = "NAME: VALUE")]
     header: Vec<Secret>,
 
-    /// Sign requests for a function URL with the auth type AWS_IAM. The region is read from the URL unless it is given
+    /// Sign requests for a Lambda function URL with the auth type AWS_IAM. The region defaults to
+    /// the one in the URL
     #[arg(long, value_name = "REGION", require_equals = true)]
     aws_iam: Option<Option<String>>,
 
-    /// For https, trust the certificate authorities in this PEM file in place of the public ones
+    /// PEM file of certificate authorities to trust for HTTPS instead of the public ones
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
 }
@@ -40,7 +41,9 @@ impl AccessArgs {
         let mut headers = headers.map_err(wrong("--header"))?;
         let names_authorization = headers.iter().any(|(name, _)| name == "authorization");
         if names_authorization && self.aws_iam.is_some() {
-            return Err(wrong("--header")("--aws-iam needs the header authorization itself; use --token".into()));
+            return Err(wrong("--header")(
+                "--aws-iam sets the authorization header itself; pass the access token with --token".into(),
+            ));
         }
         if let Some(token) = self.token.as_ref().map(|token| bare(token.expose())).filter(|token| !token.is_empty()) {
             let is_taken = names_authorization || self.aws_iam.is_some();
@@ -73,7 +76,9 @@ impl Access {
         let request = self.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
         let Some(region) = &self.aws_iam else { return Ok(request) };
         let region = region.clone().or_else(|| region_of(request.uri_ref()?));
-        let region = region.ok_or("the URL is not of the form ID.lambda-url.REGION.on.aws: write --aws-iam=REGION")?;
+        let region = region.ok_or(
+            "the URL is not of the form ID.lambda-url.REGION.on.aws, so the region is unknown: use --aws-iam=REGION",
+        )?;
         Ok(sign_for_lambda(request, body, &region, &Credentials::find()?))
     }
 }
@@ -87,7 +92,7 @@ fn bare(text: &str) -> &str {
 fn header(line: &str) -> Result<(HeaderName, HeaderValue), String> {
     let (name, value) = line.split_once(':').ok_or("expected NAME: VALUE")?;
     let (Ok(name), Ok(mut value)) = (bare(name).parse(), value.trim().parse::<HeaderValue>()) else {
-        return Err("this cannot stand in a header".to_owned());
+        return Err("not a valid HTTP header name or value".to_owned());
     };
     value.set_sensitive(true);
     Ok((name, value))
@@ -102,7 +107,11 @@ fn roots(file: &Path) -> Result<RootCerts, String> {
             certificates.push(certificate);
         }
     }
-    if certificates.is_empty() { Err(unreadable(&"it has no certificate in PEM")) } else { Ok(certificates.into()) }
+    if certificates.is_empty() {
+        Err(unreadable(&"the file contains no certificate in PEM format"))
+    } else {
+        Ok(certificates.into())
+    }
 }
 
 fn region_of(function_url: &Uri) -> Option<String> {

@@ -11,15 +11,15 @@ use super::url;
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Cluster")]
 pub struct ClusterArgs {
-    /// Where the cluster listens: http:// or https://
+    /// Base URL of the cluster (http:// or https://)
     #[arg(long, env = "DAYFLY_URL", hide_env_values = true, value_name = "URL", default_value = url::USUAL)]
     pub url: String,
 
-    /// Ask this replica and no other (`dayfly members` lists them)
+    /// Send requests only to this replica (`dayfly members` lists the names)
     #[arg(long, value_name = "NAME")]
     pub replica: Option<String>,
 
-    /// How long to wait for an answer, in seconds (0.1 to 3600)
+    /// Response timeout in seconds (0.1 to 3600)
     #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds)]
     pub timeout: Duration,
 
@@ -30,7 +30,8 @@ pub struct ClusterArgs {
 /// Whom to ask, and what whoever answers must have seen.
 #[derive(Clone, Debug, Args)]
 pub struct AskArgs {
-    /// Be answered only by a replica that has seen the writes of this token (of `update --show-context`)
+    /// Require a replica that has seen the writes of this session token (from `update
+    /// --show-context`)
     #[arg(long, value_name = "TOKEN", value_parser = token)]
     pub after: Option<String>,
 
@@ -41,11 +42,11 @@ pub struct AskArgs {
 /// The context of a write.
 #[derive(Clone, Debug, Default, Args)]
 pub struct ContextArgs {
-    /// The token of your earlier writes, to be joined with this one's
+    /// Session token of your earlier writes, to merge into the token of this write
     #[arg(long, value_name = "TOKEN", value_parser = token)]
     pub context: Option<String>,
 
-    /// Print the token of this write, joined with that of --context, for a later --after
+    /// Print the session token of this write, merged with --context, for use with --after
     #[arg(long)]
     pub show_context: bool,
 }
@@ -67,14 +68,14 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     };
     match number.parse::<f64>().map(|number| number * unit_s) {
         Ok(seconds) if (1.0..=31_536_000.0).contains(&seconds) => Ok(Duration::from_secs_f64(seconds)),
-        _ => Err("expected a time such as 90s, 10m or 2h, from a second to a year".to_owned()),
+        _ => Err("expected a duration such as 90s, 10m or 2h, between one second and one year".to_owned()),
     }
 }
 
 /// Checks that a token can stand in a header; what it means, only replicas know.
 fn token(text: &str) -> Result<String, String> {
     let fits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
-    if fits { Ok(text.to_owned()) } else { Err("expected a token as --show-context printed it".to_owned()) }
+    if fits { Ok(text.to_owned()) } else { Err("expected a session token, as printed by --show-context".to_owned()) }
 }
 
 #[cfg(test)]

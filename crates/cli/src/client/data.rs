@@ -15,9 +15,10 @@ use super::text::escaped;
 use super::{Failure, operation, paging, path};
 
 const GET_HELP: &str = "\
-A counter, flag or register is printed as one line, a set as one element a line (an mvregister: one value a line), a
-map or pair as JSON over several lines. A text is printed as it is, unless it holds control characters: then, and where a value
-is no text, it is printed as JSON.
+Output:
+  A counter, flag or register is printed on one line. A set or mvregister is printed one element per
+  line, and a map or pair as indented JSON. Strings are printed without quotes unless they contain
+  control characters. All other values are printed as JSON.
 
 Examples:
   dayfly get gcounter visits
@@ -25,29 +26,33 @@ Examples:
   dayfly get lwwregister greeting --after TOKEN
   dayfly get gcounter votes --until 100 --wait 60
 
-Exit codes: 0 done, 1 refused, 2 wrong usage, 3 not reachable, 4 no such key";
+Exit codes: 0 success, 1 rejected, 2 usage error, 3 unreachable, 4 no such key";
 
 const UPDATE_HELP: &str = "\
 Operations:
-  gcounter                  increment [N]                  N is 1 if absent
+  gcounter                  increment [N]                  N defaults to 1
   pncounter, lexcounter     increment [N], decrement [N]
-  bcounter                  increment [N], decrement [N]   refused if it would fall below 0
-                            unlock                         frees the rights that dead replicas took along
+  bcounter                  increment [N], decrement [N]   rejected if the value would fall below 0
+                            unlock                         releases the amount leased by dead replicas
   gset                      add VALUE…
   orset, rwset, twopset     add VALUE…, remove VALUE…
   lwwregister, mvregister   set VALUE
-  ivar                      set VALUE                      the first one stays
+  ivar                      set VALUE                      can be set only once
   maxregister, minregister  set NUMBER
   ewflag, dwflag            enable, disable
   map                       update JSON, remove FIELD…
   pair                      fst TYPE OPERATION, snd TYPE OPERATION
-  any                       the operation as JSON, in one word: '{\"add\":[\"a\",\"b\"]}'
+  any type                  the operation as a single JSON argument: '{\"add\":[\"a\",\"b\"]}'
 
-A VALUE is JSON if it parses as JSON, else text: `add 7` adds a number, `add seven` a text, `add '\"7\"'` the text 7,
-and `add null` adds null. A number that could not be shown as it was typed is text too: 12e4567, which is too large for
-one, and in a set, where equal numbers are one element, 8.10 and 1e5 (`remove` removes the text and the number). With
---text every value is text. A FIELD of a map is always text. What begins with a dash stands after `--`, but for numbers:
-`dayfly update orset tags --text -- add --help`.
+Values:
+  A VALUE is treated as JSON if it parses as JSON, and as a string otherwise: `add 7` adds a number,
+  `add seven` a string, `add '\"7\"'` the string 7, and `add null` adds null. With --text, every value
+  is a string. The FIELD of a map is always a string.
+  A number that would not read back as you typed it is also sent as a string. This applies to numbers
+  that are out of range, such as 12e4567, and to forms such as 8.10 and 1e5 in a set, because sets
+  normalize numbers. For these, `remove` removes both the string and the number.
+  Put `--` before values that start with a dash, except negative numbers:
+  `dayfly update orset tags --text -- add --help`.
 
 Examples:
   dayfly update pncounter stock decrement 2
@@ -59,19 +64,26 @@ Examples:
   dayfly update orset online add anna --expires-in 30
   dayfly update ewflag open enable --show-context
 
-The new value is printed as `get` prints it. With --show-context a last line is the token, as `dayfly-context: TOKEN`;
-with --json it is the member \"context\".
+The new value is printed in the same format as `dayfly get`. With --show-context, the session token
+follows on a last line, `dayfly-context: TOKEN`, or in the \"context\" field with --json.
 
-Exit codes: 0 done, 1 refused and nothing changed, 2 wrong usage, 3 not reachable and nothing sent, 5 in doubt: the
-connection broke before the answer came, or the write is applied and not confirmed yet. Do not repeat it unread";
+Exit codes:
+  0  success
+  1  rejected; nothing was changed
+  2  usage error
+  3  unreachable; nothing was sent
+  5  outcome unknown: the connection failed before the response arrived, or the write was applied but
+     is not confirmed yet. Read the key before you retry";
 
 const DELETE_HELP: &str = "\
-Drops what was seen of the key; what others write at the same time survives. A key that does not exist is no error.
+Deletes the writes to the key that the replica has seen. Concurrent writes on other replicas survive.
+Deleting a key that does not exist is not an error.
 
 Examples:
   dayfly delete orset tags
 
-Exit codes: 0 done, 1 refused, 2 wrong usage, 3 not reachable and nothing sent, 5 in doubt (see `dayfly help update`)";
+Exit codes: 0 success, 1 rejected, 2 usage error, 3 unreachable (nothing was sent),
+5 outcome unknown (see `dayfly help update`)";
 
 /// Print the value of a key
 #[derive(Debug, Args)]
@@ -86,11 +98,12 @@ pub struct GetArgs {
 /// What reads of keys and views have in common.
 #[derive(Debug, Args)]
 pub struct ReadArgs {
-    /// Wait up to so long, in whole seconds, for it to exist, or to reach --until
+    /// Wait up to this many whole seconds for the key or view to exist, or to reach --until
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=600))]
     wait: Option<u64>,
 
-    /// Be answered only once the value has reached this: a number, a JSON array of elements or rows, or a value
+    /// Return only once the value has reached this threshold: a number, a JSON array of elements or
+    /// rows, or a value
     #[arg(long, value_name = "JSON")]
     until: Option<String>,
 
@@ -100,22 +113,22 @@ pub struct ReadArgs {
     ask: AskArgs,
 }
 
-/// Change a key by one operation, and print its new value
+/// Apply one operation to a key and print the new value
 #[derive(Debug, Args)]
 #[command(after_help = UPDATE_HELP)]
 pub struct UpdateArgs {
     #[command(flatten)]
     key: KeyArgs,
 
-    /// The operation: words such as `increment 3`, or JSON
+    /// The operation, as arguments such as `increment 3` or as JSON
     #[arg(required = true, num_args = 1.., allow_negative_numbers = true)]
     operation: Vec<String>,
 
-    /// Take every value for text, also what looks like JSON
+    /// Treat every value as a string, even if it is valid JSON
     #[arg(long)]
     text: bool,
 
-    /// What is written ends after so long; `never` lifts what was said before
+    /// TTL of the written data in seconds; `never` removes an earlier TTL
     #[arg(long, value_name = "SECONDS", value_parser = expires_in)]
     expires_in: Option<String>,
 
@@ -146,26 +159,30 @@ pub struct WriteArgs {
 
 #[derive(Debug, Args)]
 struct KeyArgs {
-    /// gcounter, pncounter, bcounter, lexcounter, gset, orset, rwset, twopset, lwwregister, mvregister, maxregister,
-    /// minregister, ivar, ewflag, dwflag, map, pair
+    /// Data type: gcounter, pncounter, bcounter, lexcounter, gset, orset, rwset, twopset,
+    /// lwwregister, mvregister, maxregister, minregister, ivar, ewflag, dwflag, map or pair
     #[arg(value_name = "TYPE")]
     type_name: String,
 
-    /// The key, 1 to 1,024 bytes of any text. Two types under one name are two keys
+    /// Key name, 1 to 1,024 bytes of text. The same name with another type is a separate key
     #[arg(value_parser = key_name)]
     key: String,
 }
 
 #[derive(Debug, Args)]
 struct PrintArgs {
-    /// Print the whole answer as JSON
+    /// Print the full response as JSON
     #[arg(long)]
     json: bool,
 }
 
 /// Reads the name of a key, view or trigger. An empty one would be another path.
 pub fn key_name(text: &str) -> Result<String, String> {
-    if (1..=1024).contains(&text.len()) { Ok(text.to_owned()) } else { Err("a name has 1 to 1,024 bytes".to_owned()) }
+    if (1..=1024).contains(&text.len()) {
+        Ok(text.to_owned())
+    } else {
+        Err("a name must be 1 to 1,024 bytes long".to_owned())
+    }
 }
 
 /// The tag of a key that does not exist (docs/reference/http-api.md).
@@ -212,7 +229,7 @@ impl WriteArgs {
         if let (Some(_), Err(reason)) = (body, &answer.body) {
             return Err(Failure::Unanswered(reason.clone()));
         }
-        let missing = || Failure::Unanswered("no dayfly-context came with the answer".to_owned());
+        let missing = || Failure::Unanswered("the response has no dayfly-context header".to_owned());
         let token = self.context.show_context.then(|| answer.context.clone().ok_or_else(missing)).transpose()?;
         Ok((answer, token))
     }
@@ -254,7 +271,7 @@ pub fn update(args: &UpdateArgs) -> anyhow::Result<()> {
     let server = Server::new(&args.write.ask.cluster)?;
     let operation = operation::parse(&args.key.type_name, &args.operation, args.text).map_err(Failure::Usage)?;
     for word in operation::numbers_as_text(&args.key.type_name, &args.operation, args.text) {
-        eprintln!("dayfly: note: {word} is taken for text, since as a number it would read otherwise");
+        eprintln!("dayfly: note: {word} is sent as a string, because as a number it would not read back as typed");
     }
     let operation = match &args.expires_in {
         Some(seconds) => with_member(&operation, "expires_in", seconds),
@@ -285,7 +302,7 @@ struct Keyed<'a> {
 }
 
 fn print(answer: &Answer, body: &str, json: bool, context: Option<&str>) -> anyhow::Result<()> {
-    let foreign = |_| Failure::Foreign(format!("HTTP status {}, without a value", answer.status));
+    let foreign = |_| Failure::Foreign(format!("HTTP status {}, but the body has no value", answer.status));
     let keyed: Keyed<'_> = serde_json::from_str(body).map_err(foreign)?;
     let mut out = io::stdout().lock();
     if json {
@@ -297,7 +314,10 @@ fn print(answer: &Answer, body: &str, json: bool, context: Option<&str>) -> anyh
         }
     }
     if let Some(locked) = keyed.locked {
-        eprintln!("dayfly: note: {locked} of it cannot be taken: a replica leased that much, and died or stalls");
+        eprintln!(
+            "dayfly: note: {locked} of this value cannot be decremented: that amount is leased to a dead or \
+             stalled replica"
+        );
     }
     answer.note_incomplete();
     Ok(())

@@ -11,7 +11,7 @@ use super::{Failure, path};
 
 #[derive(Debug, Args)]
 pub struct Named {
-    /// Its name, 1 to 1,024 bytes of any text
+    /// Name, 1 to 1,024 bytes of text
     #[arg(value_parser = key_name)]
     name: String,
 }
@@ -21,7 +21,7 @@ pub struct DefineArgs {
     #[command(flatten)]
     named: Named,
 
-    /// The definition, a JSON object; `-` reads it from standard input
+    /// The definition as a JSON object, or `-` to read it from standard input
     #[arg(value_name = "JSON")]
     definition: String,
 
@@ -45,14 +45,14 @@ impl Named {
 }
 
 pub fn define(kind: &str, DefineArgs { named, definition, write }: &DefineArgs) -> anyhow::Result<()> {
-    let unread = |error| Failure::Usage(format!("standard input cannot be read: {error}"));
+    let unread = |error| Failure::Usage(format!("cannot read standard input: {error}"));
     let definition = match definition.as_str() {
         "-" => io::read_to_string(io::stdin()).map_err(unread)?,
         given => given.to_owned(),
     };
     if let Err(error) = serde_json::from_str::<Members<'_>>(&definition) {
         let reason = if error.is_data() { String::new() } else { format!(": {error}") };
-        return Err(Failure::Usage(format!("the definition is no JSON object{reason}")).into());
+        return Err(Failure::Usage(format!("the definition is not a JSON object{reason}")).into());
     }
     write.change("PUT", &named.path(kind), Some(&definition), &json!({kind: named.name, "defined": true}))
 }

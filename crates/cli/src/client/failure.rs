@@ -10,34 +10,34 @@ pub enum Failure {
     #[error("{0}")]
     Usage(String),
     /// No connection came about, so nothing was done.
-    #[error("nothing listens at {url}: start a cluster with `dayfly up`, or set --url ({reason})")]
+    #[error("cannot connect to {url}: start a cluster with `dayfly up`, or set --url ({reason})")]
     Unreachable { url: String, reason: String },
     /// The answer to a request that changes nothing did not come.
-    #[error("no answer from {url}: {reason}; nothing was changed")]
+    #[error("no response from {url}: {reason}; nothing was changed")]
     NoAnswer { url: String, reason: String },
     /// A write was sent, and whether it is applied is not known.
-    #[error("the write was sent, and may have been applied or not: {0}. Read before you send it again")]
+    #[error("the write was sent, but may or may not have been applied: {0}. Read the data before you retry")]
     InDoubt(String),
     /// The cluster refused and changed nothing.
     #[error("{0}")]
     Refused(Refusal),
     /// The write is applied on one replica, which will send it again; the broker has not confirmed it yet.
-    #[error("applied on one replica, which will send it again; do not repeat the write ({0})")]
+    #[error("the write was applied on one replica, which will republish it to the broker; do not repeat it ({0})")]
     Unconfirmed(Refusal),
     /// The write is applied; what came behind that in the answer is missing.
-    #[error("the write is applied, do not repeat it; but {0}")]
+    #[error("the write was applied, so do not repeat it, but its result could not be read: {0}")]
     Unanswered(String),
     /// What answered does not answer as Dayfly does.
-    #[error("this is no answer of Dayfly's: {0}")]
+    #[error("not a valid Dayfly response: {0}")]
     Foreign(String),
     /// It was not done, since it would do harm; the text tells what to do.
     #[error("{0}")]
     Denied(String),
     /// The broker cannot be reached.
-    #[error("{0} (`dayfly doctor` tells more)")]
+    #[error("{0} (run `dayfly doctor` for details)")]
     NoBroker(String),
     /// The broker takes no replica, or not this one.
-    #[error("{0} (`dayfly doctor` tells more)")]
+    #[error("{0} (run `dayfly doctor` for details)")]
     BrokerRefused(String),
     /// Another replica took this one's name.
     #[error("{0}")]

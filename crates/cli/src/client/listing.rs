@@ -24,50 +24,51 @@ const TYPE_CHARS: usize = 11;
 const TOO_LARGE: &str = "(more than 4 MiB: use dayfly get)";
 
 const KEYS_HELP: &str = "\
-Keys are listed in the order of their names, then types.
+Keys are sorted by name, then by type.
 
 Examples:
   dayfly keys --prefix user: --limit 20
   dayfly keys --all --json | jq -r '.keys[].key'
 
-With --json: {\"keys\":[{\"key\",\"type\"},…]}, and \"next\" if there is more.
+With --json, the output is {\"keys\":[{\"key\",\"type\"},…]}, plus a \"next\" cursor if there are more keys.
 
-Exit codes: 0 done, 1 refused, 2 wrong usage, 3 not reachable";
+Exit codes: 0 success, 1 rejected, 2 usage error, 3 unreachable";
 
 const MEMBERS_HELP: &str = "\
-What a member announced decides its state: it is awake until the time that it said, then dormant (frozen, it may come
-back), then gone. Times are told by this machine's clock.
+Each replica announces how long it will stay awake. It is `awake` until that time, then `dormant`
+(frozen, but it may resume), and finally `gone`. Times are shown relative to this machine's clock.
 
 Examples:
   dayfly members
   dayfly members --json --replica r3
 
-With --json: {\"members\":[{\"name\",\"state\",\"host\",\"region\",\"zone\",\"awake_until\",\"incarnation\"},…]}, with
-awake_until in milliseconds since 1970.
+With --json, the output is
+  {\"members\":[{\"name\",\"state\",\"host\",\"region\",\"zone\",\"awake_until\",\"incarnation\"},…]}.
+awake_until is a Unix time in milliseconds.
 
-Exit codes: 0 done, 1 refused, 2 wrong usage, 3 not reachable";
+Exit codes: 0 success, 1 rejected, 2 usage error, 3 unreachable";
 
 /// List the keys
 #[derive(Debug, Args)]
 #[command(after_help = KEYS_HELP)]
 pub struct KeysArgs {
-    /// Only keys that begin with this
+    /// List only keys with this prefix
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
 
-    /// How many keys at most
+    /// Maximum number of keys to list
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
     limit: u64,
 
-    /// All keys
+    /// List all keys
     #[arg(long, conflicts_with = "limit")]
     all: bool,
 
-    /// With their values, as one line of JSON each
+    /// Also print each value, as one line of JSON
     #[arg(long)]
     values: bool,
 
-    /// Go on where an earlier listing ended (its \"next\")
+    /// Continue an earlier listing from its "next" cursor
     #[arg(long, value_name = "NEXT")]
     from: Option<String>,
 
@@ -79,7 +80,7 @@ pub struct KeysArgs {
     ask: AskArgs,
 }
 
-/// List the replicas that the cluster knows of
+/// List the known replicas of the cluster
 #[derive(Debug, Args)]
 #[command(after_help = MEMBERS_HELP)]
 pub struct MembersArgs {
@@ -124,7 +125,7 @@ pub fn keys(args: &KeysArgs) -> anyhow::Result<()> {
         listing.print(path, ["TYPE", "KEY"], |row| [type_cell(row), cell(row, "key")])?
     };
     if let (Some(next), false) = (next, args.json) {
-        eprintln!("dayfly: there are more keys: --all, or go on with --from {}", text::printable(&next));
+        eprintln!("dayfly: there are more keys: use --all, or continue with --from {}", text::printable(&next));
     }
     Ok(())
 }
@@ -211,7 +212,11 @@ impl Listing<'_> {
                 answer.note_incomplete();
                 Ok((rows, next))
             }
-            _ => Err(Failure::Foreign(format!("HTTP status {}, without {}", answer.status, self.member)).into()),
+            _ => Err(Failure::Foreign(format!(
+                "HTTP status {}, but the body has no valid list of {}",
+                answer.status, self.member
+            ))
+            .into()),
         }
     }
 }

@@ -16,12 +16,12 @@ use super::text::printable;
 /// A value is JSON if it parses as JSON, else text; with `as_text` it is always text. Numbers that could not be shown as they
 /// were typed are text: see [`is_respelt`]. The fields that a map removes are names, so they are always text.
 pub fn parse(type_name: &str, words: &[String], as_text: bool) -> Result<String, String> {
-    let (verb, rest) = words.split_first().ok_or("an operation is missing, such as `increment 3`")?;
+    let (verb, rest) = words.split_first().ok_or("missing operation, such as `increment 3`")?;
     if verb.trim_start().starts_with('{') {
         return match rest {
             [] => raw(verb),
             [extra, ..] => Err(format!(
-                "a JSON operation is one word: put it in single quotes (`{}` follows it)",
+                "a JSON operation must be a single argument: put it in single quotes (unexpected argument `{}`)",
                 printable(extra)
             )),
         };
@@ -57,7 +57,7 @@ pub fn parse(type_name: &str, words: &[String], as_text: bool) -> Result<String,
         },
         "set" => match rest {
             [single] => Ok(format!(r#"{{"set":{}}}"#, value(single))),
-            _ => Err("`set` takes one value; put a text of several words in quotes".to_owned()),
+            _ => Err("`set` takes one value; put a string that contains spaces in quotes".to_owned()),
         },
         "enable" | "disable" | "unlock" => match rest {
             [] => Ok(format!(r#"{{"{verb}":true}}"#)),
@@ -77,9 +77,9 @@ pub fn parse(type_name: &str, words: &[String], as_text: bool) -> Result<String,
             }
             _ => Err(format!("`{verb}` takes a type and its operation, such as `{verb} gcounter increment 3`")),
         },
-        "delete" => Err("to delete a key there is `dayfly delete`".to_owned()),
+        "delete" => Err("to delete a key, use `dayfly delete`".to_owned()),
         other => Err(format!(
-            "there is no operation `{}`: increment, decrement, add, remove, set, enable, disable, update, \
+            "unknown operation `{}`: expected increment, decrement, add, remove, set, enable, disable, update, \
              fst, snd, unlock, or JSON",
             printable(other)
         )),
@@ -128,8 +128,10 @@ fn raw(text: &str) -> Result<String, String> {
     match serde_json::from_str::<Members<'_>>(text).map(|Members(members)| members.iter().filter(is_operation).count())
     {
         Ok(1) => Ok(text.to_owned()),
-        Ok(count) => Err(format!("an operation has one member, such as {{\"increment\":3}}; this has {count}")),
-        Err(error) => Err(format!("the operation is no JSON object: {error}")),
+        Ok(count) => {
+            Err(format!("an operation must have exactly one field, such as {{\"increment\":3}}; this has {count}"))
+        }
+        Err(error) => Err(format!("the operation is not a JSON object: {error}")),
     }
 }
 
@@ -228,10 +230,10 @@ mod tests {
             (&["fst", "gcounter"], "a type and its operation"),
             (&["snd", "gset", "add"], "at least one"),
             (&["delete"], "dayfly delete"),
-            (&["incremnt", "1"], "no operation `incremnt`"),
+            (&["incremnt", "1"], "unknown operation `incremnt`"),
             (&["{\"increment\":1", "}"], "single quotes"),
-            (&["{\"increment\":1"], "no JSON object"),
-            (&["{\"increment\":1} x"], "no JSON object"),
+            (&["{\"increment\":1"], "not a JSON object"),
+            (&["{\"increment\":1} x"], "not a JSON object"),
             (&["{}"], "this has 0"),
             (&["{\"increment\":1,\"decrement\":1}"], "this has 2"),
         ];

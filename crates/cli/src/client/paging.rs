@@ -14,7 +14,7 @@ pub fn complete(server: &Server, key: &str, after: Option<&str>, first: &Answer)
         let body = server.read(&path::with_query(key, &[("after", cursor.clone())]), after)?.text()?.to_owned();
         let next = next_of(&body);
         if next == cursor {
-            return Err(Failure::Foreign("a page that leads to itself".to_owned()));
+            return Err(Failure::Foreign("the pagination cursor did not advance".to_owned()));
         }
         cursor = next;
         bodies.push(body);
@@ -22,7 +22,7 @@ pub fn complete(server: &Server, key: &str, after: Option<&str>, first: &Answer)
     if bodies.len() == 1 {
         return Ok(bodies.remove(0));
     }
-    merge_bodies(&bodies).ok_or_else(|| Failure::Foreign("pages that do not fit together".to_owned()))
+    merge_bodies(&bodies).ok_or_else(|| Failure::Foreign("the pages of the value cannot be merged".to_owned()))
 }
 
 fn member<'a>(body: &'a str, wanted: &str) -> Option<&'a RawValue> {

@@ -85,9 +85,13 @@ impl fmt::Display for Refusal {
         match self.code {
             Some(_) => f.write_str(&self.reason()),
             None if self.status == 403 => {
-                write!(f, "{}; a gateway may want --header, a function URL --aws-iam", self.reason())
+                write!(
+                    f,
+                    "{}; a gateway may require --header, and a Lambda function URL may require --aws-iam",
+                    self.reason()
+                )
             }
-            None => write!(f, "this is no answer of Dayfly's: {}", self.reason()),
+            None => write!(f, "not a valid Dayfly response: {}", self.reason()),
         }
     }
 }

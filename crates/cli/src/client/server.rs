@@ -92,7 +92,7 @@ impl Silence {
                 Self::NotSent(io.to_string())
             }
             ureq::Error::Timeout(Timeout::Connect | Timeout::Resolve) => {
-                Self::NotSent("no connection came about in time".to_owned())
+                Self::NotSent("timed out while connecting".to_owned())
             }
             ureq::Error::Io(io)
                 if matches!(io.kind(), ConnectionRefused | HostUnreachable | NetworkUnreachable | AddrNotAvailable) =>
@@ -101,13 +101,13 @@ impl Silence {
             }
             // So rustls begins what it says of a handshake that it ended. It reaches us wrapped in an I/O error.
             ureq::Error::Io(io) if io.to_string().starts_with("invalid peer certificate") => {
-                Self::NotSent(format!("{io}; --ca-file names an authority to trust"))
+                Self::NotSent(format!("{io}; use --ca-file to trust a private certificate authority"))
             }
             ureq::Error::Http(_) | ureq::Error::BadUri(_) | ureq::Error::ConnectionFailed => {
                 Self::NotSent(error.to_string())
             }
-            ureq::Error::Timeout(_) => Self::NoAnswer(format!("no answer within {} s", timeout.as_secs_f64())),
-            ureq::Error::Io(io) => Self::NoAnswer(format!("the connection broke: {io}")),
+            ureq::Error::Timeout(_) => Self::NoAnswer(format!("timed out after {} s", timeout.as_secs_f64())),
+            ureq::Error::Io(io) => Self::NoAnswer(format!("the connection was lost: {io}")),
             other => Self::NoAnswer(other.to_string()),
         }
     }
@@ -132,7 +132,7 @@ impl Answer {
     pub fn note_incomplete(&self) {
         if self.incomplete {
             let replica = self.replica.as_deref().unwrap_or("the replica");
-            eprintln!("dayfly: note: {replica} is still being filled: what it does not know may exist");
+            eprintln!("dayfly: note: {replica} is still bootstrapping, so the result may be incomplete");
         }
     }
 
@@ -155,7 +155,7 @@ pub fn send(
     body: Option<&[u8]>,
     timeout: Duration,
 ) -> Result<Response<Body>, Silence> {
-    let wrong = |error: ureq::http::Error| Silence::NotSent(format!("this cannot be sent over HTTP: {error}"));
+    let wrong = |error: ureq::http::Error| Silence::NotSent(format!("cannot build the HTTP request: {error}"));
     let request = access.authorize(request, body.unwrap_or_default()).map_err(Silence::NotSent)?;
     let sent = match body {
         Some(body) => agent.run(request.body(body).map_err(wrong)?),
@@ -249,7 +249,7 @@ impl Server {
             status: response.status().as_u16(),
             body: match body {
                 Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
-                Err(error) => Err(format!("the answer broke off: {error}")),
+                Err(error) => Err(format!("cannot read the response body: {error}")),
             },
             context: header("dayfly-context"),
             replica: header("dayfly-replica"),
@@ -268,7 +268,7 @@ impl Server {
         let request = self.request(path).header("accept", "text/event-stream");
         let request = last.into_iter().fold(request, |request, last| request.header("last-event-id", last));
         let request = self.access.authorize(request, &[]).map_err(Failure::Usage)?.body(());
-        let request = request.map_err(|error| Failure::Usage(format!("this cannot be sent over HTTP: {error}")))?;
+        let request = request.map_err(|error| Failure::Usage(format!("cannot build the HTTP request: {error}")))?;
         // It begins within the timeout, and then goes on for as long as it likes.
         let request = self.agent.configure_request(request).timeout_per_call(None);
         let request = request.timeout_recv_response(Some(self.timeout)).build();

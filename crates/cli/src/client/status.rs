@@ -11,17 +11,19 @@ use super::table::Table;
 use super::{Failure, text};
 
 const STATUS_HELP: &str = "\
-Any awake replica answers; --replica asks a certain one. Equal roots mean equal states. What the lines mean is written
-in docs/reference/http-api.md. `writers` counts the writers that the state still names, `folding.folded` those that are forgotten;
-`folding.waits_for` and `folding.member` say what holds folding back.
+Any awake replica may respond; use --replica to choose one. `root` is the state digest: replicas with
+equal digests hold the same data. `writers` is the number of writers that the state still refers to.
+Folding is the garbage collection of dead writers: `folding.folded` counts the writers it has removed,
+and `folding.waits_for` and `folding.member` show what it is waiting for.
+docs/reference/http-api.md describes all fields.
 
 Examples:
   dayfly status
   dayfly status --replica r3 --json | jq -r .root
 
-Exit codes: 0 done, 1 refused, 2 wrong usage, 3 not reachable";
+Exit codes: 0 success, 1 rejected, 2 usage error, 3 unreachable";
 
-/// Show a replica's state: its root, counts, frames and repairs
+/// Show a replica's status: state digest, counts, and frame and repair statistics
 #[derive(Debug, Args)]
 #[command(after_help = STATUS_HELP)]
 pub struct StatusArgs {
@@ -38,7 +40,7 @@ pub fn status(args: &StatusArgs) -> anyhow::Result<()> {
     let server = Server::new(&args.ask.cluster)?;
     let answer = server.read("/v1/status", args.ask.after.as_deref())?;
     let body = answer.text()?;
-    let foreign = |_| Failure::Foreign(format!("HTTP status {}, and no object", answer.status));
+    let foreign = |_| Failure::Foreign(format!("HTTP status {}, but the body is not a JSON object", answer.status));
     let status = serde_json::from_str(body).map_err(foreign)?;
     let mut out = io::stdout().lock();
     if args.json {

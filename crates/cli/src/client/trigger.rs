@@ -14,10 +14,11 @@ use super::table::Table;
 use super::text::{escaped, printable};
 
 const HELP: &str = r#"A definition has "when": {"type", "key", "until"} or {"view", "until"}, and one action:
-  "write": [OPERATION, …]       a batch, applied once
-  "call": {"url": URL}          a POST, at least once, to a host in the replicas' --trigger-hosts
-  "invoke": {"function": ARN}   the same for a function on AWS Lambda
-It fires once for each definition; defining the same again changes nothing. See docs/guides/triggers.md.
+  "write": [OPERATION, …]       apply a batch, once
+  "call": {"url": URL}          send a POST, at least once, to a host listed in the replicas' --trigger-hosts
+  "invoke": {"function": ARN}   invoke an AWS Lambda function, in the same way as "call"
+A trigger fires once per definition. Submitting an identical definition again has no effect.
+See docs/guides/triggers.md.
 
 Examples:
   dayfly trigger define stop '{"when": {"type": "gcounter", "key": "shown", "until": 1000},
@@ -25,11 +26,12 @@ Examples:
   dayfly trigger get stop
   dayfly trigger list
 
-Exit codes: 0 done, 1 refused, 2 wrong usage, 3 not reachable, 4 no such trigger, 5 in doubt (it is safe to repeat)"#;
+Exit codes: 0 success, 1 rejected, 2 usage error, 3 unreachable, 4 no such trigger,
+5 outcome unknown (safe to retry)"#;
 
 const KIND: &str = "trigger";
 
-/// Define and read triggers: a write or a call, once a key or view has reached a bound
+/// Manage triggers, which write or call out when a key or view reaches a threshold
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct TriggerArgs {
@@ -54,7 +56,7 @@ enum Command {
     },
     /// List the triggers and their states
     List(ListArgs),
-    /// Delete a trigger; one that does not exist is no error
+    /// Delete a trigger; succeeds even if it does not exist
     Delete(RemoveArgs),
 }
 
@@ -71,7 +73,7 @@ pub fn run(args: &TriggerArgs) -> anyhow::Result<()> {
 fn get(named: &Named, json: bool, ask: &AskArgs) -> anyhow::Result<()> {
     let answer = Server::new(&ask.cluster)?.read(&named.path(KIND), ask.after.as_deref())?;
     let body = answer.text()?;
-    let foreign = |_| Failure::Foreign(format!("HTTP status {}, without a trigger", answer.status));
+    let foreign = |_| Failure::Foreign(format!("HTTP status {}, but the body is not a trigger", answer.status));
     let Members(members) = serde_json::from_str(body).map_err(foreign)?;
     if json {
         writeln!(io::stdout().lock(), "{}", escaped(body))?;

@@ -15,7 +15,7 @@ pub fn parse(text: &str) -> Result<(Uri, String), &'static str> {
     }
     let authority = uri.authority().map(|authority| authority.as_str()).unwrap_or_default();
     if uri.host().is_none_or(str::is_empty) || uri.query().is_some() {
-        return Err("expected a URL of host, port and perhaps a path, nothing else");
+        return Err("expected a URL with only a host, a port and an optional path");
     }
     // In place of a port that is none the usual one would be asked, where somebody else may be.
     let after_address = authority.rsplit(['@', ']']).next().unwrap_or_default();
@@ -39,7 +39,7 @@ mod tests {
         for (url, part) in [
             ("127.0.0.1:8080", "http://"),
             ("ftp://a", "http://"),
-            ("http://a?b=c", "nothing else"),
+            ("http://a?b=c", "an optional path"),
             ("http://127.0.0.1:220800", "the port"),
             ("http://127.0.0.1:2208O", "the port"),
             ("http://a:0", "the port"),

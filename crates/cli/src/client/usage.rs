@@ -18,17 +18,17 @@ Examples:
   dayfly usage
   dayfly usage --prefix user/ --limit 5 --json
 
-Exit codes: 0 done, 1 rejected, 2 wrong usage, 3 not reachable";
+Exit codes: 0 success, 1 rejected, 2 usage error, 3 unreachable";
 
 /// List the largest keys and prefixes
 #[derive(Debug, Args)]
 #[command(after_help = USAGE_HELP)]
 pub struct UsageArgs {
-    /// Only keys that begin with this
+    /// Count only keys with this prefix
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
 
-    /// How many keys, and how many prefixes: 1 to 1,000
+    /// Number of keys and of prefixes to list (1 to 1,000)
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=1000))]
     limit: u64,
 
@@ -67,7 +67,7 @@ pub fn usage(args: &UsageArgs) -> anyhow::Result<()> {
     let server = Server::new(&args.ask.cluster)?;
     let response = server.read(&path::with_query("/v1/usage", &query), args.ask.after.as_deref())?;
     let body = response.text()?;
-    let foreign = |_| Failure::Foreign(format!("HTTP status {}, and no list of keys", response.status));
+    let foreign = |_| Failure::Foreign(format!("HTTP status {}, but the body has no list of keys", response.status));
     let usage: Usage = serde_json::from_str(body).map_err(foreign)?;
     let mut out = io::stdout().lock();
     if args.json {

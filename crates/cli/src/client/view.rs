@@ -17,11 +17,12 @@ Examples:
   dayfly view get total --until 100 --wait 60
   dayfly view watch leaders
 
-Exit codes: 0 done, 1 refused, 2 wrong usage, 3 not reachable, 4 no such view, 5 in doubt (it is safe to repeat)"#;
+Exit codes: 0 success, 1 rejected, 2 usage error, 3 unreachable, 4 no such view,
+5 outcome unknown (safe to retry)"#;
 
 const KIND: &str = "view";
 
-/// Define, read and watch views: queries whose results follow the data
+/// Manage views, which are queries whose results update as the data changes
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct ViewArgs {
@@ -34,23 +35,23 @@ enum Command {
     /// Define a view, or replace its definition
     #[command(after_help = HELP)]
     Define(DefineArgs),
-    /// Print the value of a view: a number, or one row a line
+    /// Print the value of a view: a number, or one row per line
     Get {
         #[command(flatten)]
         named: Named,
         #[command(flatten)]
         read: ReadArgs,
     },
-    /// Print the value of a view whenever it changes, one line each
+    /// Print the value of a view whenever it changes, one line per change
     Watch {
         #[command(flatten)]
         named: Named,
         #[command(flatten)]
         follow: FollowArgs,
     },
-    /// List the views, with their memory at the replica that answers
+    /// List the views and their memory use on the responding replica
     List(ListArgs),
-    /// Delete a view; one that does not exist is no error
+    /// Delete a view; succeeds even if it does not exist
     Delete(RemoveArgs),
 }
 

@@ -14,29 +14,30 @@ use super::text::escaped;
 use super::{Failure, path};
 
 const WATCH_HELP: &str = "\
-Prints the value at once and then whenever it changes, one line each: a text as it is, all else as JSON. Changes that follow each
-other quickly are one line. If the replica ends, another one goes on; if nobody answers, it ends after six times --timeout.
+Prints the current value, then one line each time it changes. Strings are printed without quotes, and
+other values as JSON. Changes in quick succession may be merged into one line. If the replica stops,
+the command reconnects to another one. It exits if no replica responds for six times --timeout.
 
 Examples:
   dayfly watch gcounter visits
-  dayfly watch --prefix cart: --json            all keys that begin so, with their values, at each change
-  dayfly watch orset online --count 1           the next line and no more
+  dayfly watch --prefix cart: --json            print all matching keys and their values on each change
+  dayfly watch orset online --count 1           print one line and exit
 
-Exit codes: 0 done (--count), 1 refused, 2 wrong usage, 3 not reachable";
+Exit codes: 0 success (with --count), 1 rejected, 2 usage error, 3 unreachable";
 
 /// Print values whenever they change
 #[derive(Debug, Args)]
 #[command(after_help = WATCH_HELP)]
 pub struct WatchArgs {
-    /// The type of the key
+    /// Data type of the key
     #[arg(value_name = "TYPE", requires = "key")]
     type_name: Option<String>,
 
-    /// The key
+    /// Key name
     #[arg(value_parser = super::data::key_name, required_unless_present = "prefix", conflicts_with = "prefix")]
     key: Option<String>,
 
-    /// All keys that begin with this, up to 1,000, in place of one
+    /// Watch all keys with this prefix (up to 1,000) instead of a single key
     #[arg(long, value_name = "TEXT")]
     prefix: Option<String>,
 
@@ -47,11 +48,11 @@ pub struct WatchArgs {
 /// What watches of keys and views have in common.
 #[derive(Debug, Args)]
 pub struct FollowArgs {
-    /// End after so many lines
+    /// Exit after printing this many lines
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
 
-    /// Print whole answers as JSON
+    /// Print the full responses as JSON
     #[arg(long)]
     json: bool,
 
@@ -91,7 +92,7 @@ pub fn follow(path: &str, args: &FollowArgs) -> anyhow::Result<()> {
             // It has been answered before, so it may be again.
             Err(failure) if last.is_some() && passes(&failure) => {
                 if away_since.is_none() {
-                    eprintln!("dayfly: note: nobody answers any more; it is tried again");
+                    eprintln!("dayfly: note: no replica is responding; retrying");
                 }
                 if away_since.get_or_insert_with(Instant::now).elapsed() >= args.cluster.timeout * TIMEOUTS {
                     return Err(failure.into());

@@ -28,7 +28,7 @@ pub fn keep_awake(targets: &[Target], access: Access) -> Result<(), Failure> {
     drop(tell);
     for _ in targets {
         // Each thread tells of its first wake, and lives as long as the program.
-        let first = told.recv().unwrap_or_else(|_| Err(Failure::Foreign("nobody was woken".to_owned())));
+        let first = told.recv().unwrap_or_else(|_| Err(Failure::Foreign("no replica was woken".to_owned())));
         first?;
     }
     Ok(())

@@ -160,7 +160,7 @@ impl Deployment {
                 deleted += keys.len() as u64;
             }
         }
-        bail!("after {LISTINGS_MAX} listings and {deleted} deletions there still are keys")
+        bail!("keys remain after {LISTINGS_MAX} listings and {deleted} deletions")
     }
 }
 
@@ -169,7 +169,7 @@ fn deletion(keys: &[Value], prefix: &str) -> Result<Request> {
     for key in keys {
         // Never anything that is not this run's own.
         let is_own = key["key"].as_str().is_some_and(|name| name.starts_with(prefix));
-        ensure!(is_own, "asked for keys below {prefix:?}, it lists {key}");
+        ensure!(is_own, "a listing of keys with the prefix {prefix:?} returned {key}");
         operations.push(json!({ "type": key["type"], "key": key["key"], "delete": true }));
     }
     let body = Value::from(operations).to_string().into_bytes();
@@ -204,14 +204,14 @@ impl Runner for DeploymentRunner {
 
     fn refuses(&self, scenario: &Scenario) -> Option<String> {
         if scenario.config != Settings::default() {
-            return Some("the deployment's settings are its own".to_owned());
+            return Some("needs custom replica settings".to_owned());
         }
         if scenario.one_writer {
-            return Some("whoever answers may be another writer each time".to_owned());
+            return Some("needs the same writer to serve every request".to_owned());
         }
         let starts = |step: &Step| matches!(step, Step::Act(act) if matches!(&**act, Act::Start(_)));
         if scenario.steps.iter().filter(|line| starts(&line.step)).count() > REPLICAS_MAX {
-            return Some("the deployment need not have so many replicas".to_owned());
+            return Some("needs more replicas than the deployment may have".to_owned());
         }
         scenario.steps.iter().find_map(|line| refuses(&line.step)).map(str::to_owned)
     }
@@ -234,37 +234,39 @@ impl Runner for DeploymentRunner {
 fn refuses(step: &Step) -> Option<&'static str> {
     let act = match step {
         Step::Ask(ask) if has_header(ask, |value| value.len() > HEADER_BYTES_MAX) => {
-            return Some("HTTP servers bound headers");
+            return Some("sends a header that exceeds the limits of HTTP servers");
         }
         // Lambda's events, for one, are JSON, and have no place for other bytes.
         Step::Ask(ask) if has_header(ask, |value| !value.is_ascii()) => {
-            return Some("gateways pass on only headers of ASCII");
+            return Some("sends a non-ASCII header, which gateways do not forward");
         }
         Step::Ask(ask) if has_large_body(ask) => {
-            return Some("a server may refuse a large body before it has read it, and clients then lose the answer");
+            return Some(
+                "sends a large body, and the response can be lost if the server rejects it without reading it",
+            );
         }
-        Step::Ask(ask) if ask.status == 503 => return Some("a client does not bring about that nobody can serve it"),
+        Step::Ask(ask) if ask.status == 503 => return Some("expects a 503 response, which a client cannot provoke"),
         Step::Ask(ask) if expects_exact_session_token(ask) => {
             return Some("writes of other clients advance the session token");
         }
         Step::Ask(ask) if tells_of_itself(ask) => {
-            return Some("what a replica tells of itself depends on what else it serves");
+            return Some("checks a replica's status, which depends on other traffic");
         }
         Step::Ask(ask) if ask.path.string(&Variables::new()).is_ok_and(|path| CATALOGS.contains(&&*path)) => {
-            return Some("the deployment may have views and triggers of its own");
+            return Some("lists all views or triggers, and the deployment may have others");
         }
-        Step::Settle(settle) if settle.quiet => return Some("clients cannot tell who is quiet"),
+        Step::Settle(settle) if settle.quiet => return Some("needs to know whether replicas are idle"),
         Step::Ask(_) | Step::Settle(_) => return None,
-        Step::Members(_) => return Some("which replicas there are is up to the deployment"),
-        Step::Roots(_) => return Some("clients do not choose which replica answers"),
-        Step::Traffic(_) => return Some("clients see no traffic between replicas"),
+        Step::Members(_) => return Some("checks the member list, which the deployment controls"),
+        Step::Roots(_) => return Some("compares the state digests of specific replicas"),
+        Step::Traffic(_) => return Some("measures traffic between replicas"),
         Step::Act(act) => act,
     };
     match &**act {
-        Act::Start(start) if !start.is_plain() => Some("the deployment starts its replicas as it likes"),
-        Act::Advance(advance) if advance.ms > ADVANCE_MS_MAX => Some("it would wait too long"),
+        Act::Start(start) if !start.is_plain() => Some("needs control over how replicas start"),
+        Act::Advance(advance) if advance.ms > ADVANCE_MS_MAX => Some("would take too long in real time"),
         Act::Start(_) | Act::Advance(_) => None,
-        _ => Some("clients have no hold over replicas and broker"),
+        _ => Some("needs control over the replicas or the broker"),
     }
 }
 
@@ -325,7 +327,7 @@ impl Stage for DeploymentStage {
         match act {
             Act::Start(start) => self.labels.push(start.label.clone()),
             Act::Advance(advance) => thread::sleep(Duration::from_millis(advance.ms)),
-            _ => bail!("a client cannot do it: {act:?}"),
+            _ => bail!("a client cannot perform this step: {act:?}"),
         }
         Ok(())
     }

@@ -35,53 +35,59 @@ use crate::client::{Failure, url};
 use crate::keep::target::Target;
 
 const HELP: &str = "\
-The scenarios are those of the project's own suite. Those that need a hold over replicas or broker (a kill, a freeze, lost
-messages) are listed as not playable, with the reason. All others see a database of their own: their keys, views and triggers
-begin with `conformance-`, a random number and the scenario's, are deleted after each scenario, and nothing else is written
-or deleted. Where there are access tokens, the scenarios of views and triggers need the right `admin`. Idempotency keys
-get the same prefix, so runs can be repeated, and several can use one deployment at the same time.
+Runs the project's conformance scenarios over HTTP. Scenarios that need control over the replicas or
+the broker (to kill, freeze or drop messages) are skipped and reported as \"not playable\", with the reason.
 
-One replica or thousands may stand behind the URL. Each request carries the context of the writes before it
-(dayfly-context, dayfly-after), so whoever answers has seen them; who has not yet seen them is asked again for --timeout.
+Scenarios are isolated from your data. Their keys, views and triggers have a prefix made of
+`conformance-`, a random number and the scenario's number, and are deleted after each scenario.
+Nothing else is written or deleted. Idempotency keys get the same prefix, so runs can be repeated, and
+several can use one deployment at the same time. If the deployment requires access tokens, the view
+and trigger scenarios need the `admin` right.
+
+Any number of replicas may serve the URL. Each request carries the session token of the earlier writes
+(dayfly-context, dayfly-after), so the replica that responds has seen them. If it has not received
+them yet, the request is retried for up to --timeout.
 
 Examples:
-  dayfly conformance                                        the cluster of `dayfly up` on this machine
+  dayfly conformance                                        test the local `dayfly up` cluster
   dayfly conformance --url https://abc.lambda-url.eu-west-1.on.aws --wake lambda:dayfly@eu-west-1
   dayfly conformance --url http://127.0.0.1:3000 --wake http://127.0.0.1:3000 --junit report.xml
   dayfly conformance --header 'authorization: Bearer …' --filter orset --json
 
 Exit codes:
-  0    all that could be played passed, and nothing is left
-  1    a scenario failed or got no answer, or keys are left
-  2    wrong usage: nothing was sent
-  3    the deployment or a replica to wake could not be reached: nothing was played
-  130  interrupted: what there is was told, the keys are deleted";
+  0    every scenario that ran passed, and the test data was deleted
+  1    a scenario failed or got no response, or test keys could not be deleted
+  2    usage error; nothing was sent
+  3    the deployment or a --wake target was unreachable; no scenario ran
+  130  interrupted; the results so far were reported and the test keys deleted";
 
-/// Check any deployment against the conformance scenarios
+/// Test a deployment against the conformance scenarios
 #[derive(Debug, Args)]
 #[command(after_help = HELP)]
 pub struct ConformanceArgs {
-    /// Where the deployment answers: the URL below which `/v1/` is
+    /// Base URL of the deployment, without `/v1/`
     #[arg(long, env = "DAYFLY_URL", hide_env_values = true, value_name = "URL", default_value = url::USUAL)]
     url: String,
 
-    /// Keep a replica awake there meanwhile; as for `keep`: `lambda:FUNCTION@REGION`, `http://…`, `https://…`; repeatable
+    /// Keep a replica of this target awake during the run: `lambda:FUNCTION@REGION`, `http://…` or
+    /// `https://…`, as for `dayfly keep`; repeatable
     #[arg(long, value_name = "TARGET")]
     wake: Vec<Target>,
 
-    /// Only scenarios whose name contains this
+    /// Run only scenarios whose name contains this text
     #[arg(long, value_name = "TEXT")]
     filter: Option<String>,
 
-    /// How long to wait for an answer, and for somebody who is able to give it, in seconds (0.1 to 3600)
+    /// Timeout in seconds for each response, and for retries while no replica can serve a request
+    /// (0.1 to 3600)
     #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = crate::client::arguments::seconds)]
     timeout: Duration,
 
-    /// Print the report as JSON in place of the table
+    /// Print the report as JSON instead of a table
     #[arg(long)]
     json: bool,
 
-    /// Write the report there, as JUnit XML
+    /// Also write the report to this file as JUnit XML
     #[arg(long, value_name = "FILE")]
     junit: Option<PathBuf>,
 
@@ -97,19 +103,20 @@ pub fn run(args: &ConformanceArgs) -> anyhow::Result<ExitCode> {
     if let Some(filter) = &args.filter {
         chosen.retain(|scenario| scenario.name.contains(filter));
     }
-    let known = || Failure::Usage("--filter: no scenario has such a name; without it the report lists all".to_owned());
+    let known =
+        || Failure::Usage("--filter: no scenario name matches; run without --filter to see all scenarios".to_owned());
     ensure!(!chosen.is_empty(), known());
     let own = format!("conformance-{:08x}-", getrandom::u64().expect("the system provides randomness") >> 32);
     let stop = Arc::new(AtomicBool::new(false));
     let (raised, prefix) = (Arc::clone(&stop), own.clone());
     let on_signal = move || {
         if raised.swap(true, Ordering::Relaxed) {
-            eprintln!("dayfly: keys that begin with {prefix} may be left, delete them");
+            eprintln!("dayfly: keys that begin with {prefix} may be left over; delete them manually");
             exit(130);
         }
-        eprintln!("dayfly: this scenario is still played to its end; another signal ends it at once");
+        eprintln!("dayfly: finishing the current scenario; send another signal to exit immediately");
     };
-    ctrlc::set_handler(on_signal).context("signals")?;
+    ctrlc::set_handler(on_signal).context("cannot install the signal handler")?;
     let access = args.access.check(args.wake.iter().filter_map(Target::url).chain([&*base]))?;
     let deployment = Arc::new(Deployment::new(&base, access.clone(), args.timeout, own));
     keep_awake(&args.wake, access)?;
@@ -151,7 +158,7 @@ fn case(runner: &DeploymentRunner, scenario: &Scenario) -> Case {
         Some(reason) => Outcome::NotPlayable(reason),
         None => {
             let played = play(runner, scenario);
-            let cleared = runner.clear().context("what it wrote could not be deleted");
+            let cleared = runner.clear().context("cannot delete the scenario's test data");
             match played.and(cleared) {
                 Ok(_) => Outcome::Passed,
                 Err(error) if error.downcast_ref::<Silence>().is_some() => Outcome::Unanswered(format!("{error:#}")),

@@ -93,7 +93,10 @@ impl Report {
     pub fn end(&mut self, deployment: &Deployment, interrupted: bool) {
         self.interrupted = interrupted;
         if let Err(error) = deployment.delete_keys(&deployment.run, None) {
-            self.left = Some(format!("keys that begin with {} may be left, delete them: {error:#}", &deployment.run));
+            self.left = Some(format!(
+                "keys that begin with {} may be left over; delete them manually: {error:#}",
+                &deployment.run
+            ));
         }
     }
 

@@ -98,6 +98,6 @@ pub fn retry_after(response: &Response<Body>) -> Option<Duration> {
 
 pub fn read_body(response: &mut Response<Body>) -> Result<String, Trouble> {
     let body = response.body_mut().with_config().limit(ANSWER_BYTES_MAX).read_to_vec();
-    let body = body.map_err(|error| Trouble::new(Kind::Silent, format!("the answer broke off: {error}")))?;
+    let body = body.map_err(|error| Trouble::new(Kind::Silent, format!("cannot read the response body: {error}")))?;
     Ok(String::from_utf8_lossy(&body).into_owned())
 }

@@ -110,7 +110,7 @@ impl Keeper {
         loop {
             let now = self.began.elapsed();
             if !self.ending && self.orders.lasts.is_some_and(|lasts| now >= lasts) {
-                self.begin_end("its time is over")?;
+                self.begin_end("the --for duration has elapsed")?;
             }
             for held in &mut self.held {
                 held.bill.settle(now);
@@ -177,7 +177,7 @@ impl Keeper {
             KeeperEvent::Line(line) => self.obey(&line)?,
             // Whoever asks again while it ends, does not want to wait.
             KeeperEvent::Signal if self.ending => std::process::exit(130),
-            KeeperEvent::Signal => self.begin_end("told to end")?,
+            KeeperEvent::Signal => self.begin_end("received a signal")?,
         }
         Ok(())
     }
@@ -210,7 +210,7 @@ impl Keeper {
             return self.reporter.say(false, None, &object);
         }
         let text = format!(
-            "{} of {} was not complete after {:.1} s; if that goes on, choose more --seconds",
+            "{} of {} had not finished bootstrapping after {:.1} s; if this keeps happening, increase --seconds",
             printable(&answer.replica),
             held.target,
             took_ms as f64 / 1_000.0
@@ -230,7 +230,7 @@ impl Keeper {
         if !self.clock_told {
             self.clock_told = true;
             let text = format!(
-                "{} says that it was awake until {:.1} s ago: its clock differs from this machine's",
+                "{} reports that its awake period ended {:.1} s ago: its clock differs from this machine's",
                 printable(&answer.replica),
                 (now_ms - told_ms) as f64 / 1_000.0
             );
@@ -261,8 +261,7 @@ impl Keeper {
             "message": trouble.message,
             "retry_ms": retry_ms,
         });
-        let retry =
-            if self.ending { String::new() } else { format!("; tried again in {:.1} s", retry_ms as f64 / 1e3) };
+        let retry = if self.ending { String::new() } else { format!("; retrying in {:.1} s", retry_ms as f64 / 1e3) };
         let message = trouble.message.clone();
         let text = format!("{}: {message}{retry}", held.target);
         held.trouble = Some(trouble);
@@ -285,13 +284,13 @@ impl Keeper {
             let place = self.held.iter().position(|held| held.target == wish.target);
             let before = place.map_or(0, |place| self.planner.view(place, Duration::ZERO).wanted);
             if self.planner.wanted() - before + wish.wanted > REPLICAS_MAX {
-                return Err(format!("all targets together have at most {REPLICAS_MAX} replicas"));
+                return Err(format!("the total number of replicas cannot exceed {REPLICAS_MAX}"));
             }
             Ok(wish)
         });
         match wish {
             Ok(wish) => {
-                let text = format!("{} is to have {}", wish.target, wish.wanted);
+                let text = format!("{}: replica count set to {}", wish.target, wish.wanted);
                 let object = json!({ "event": "wanted", "target": wish.target.to_string(), "wanted": wish.wanted });
                 self.want(wish);
                 self.reporter.say(false, Some(&text), &object)
@@ -309,13 +308,14 @@ impl Keeper {
         if holds {
             self.ever_held = true;
             if self.nobody_since.take().is_some() {
-                let text = "somebody holds the database again; what nobody had stored or logged in between is lost";
+                let text = "a complete replica is awake again; data that was not in a checkpoint or the broker log may \
+                     have been lost";
                 self.reporter.say(true, Some(text), &json!({ "event": "held" }))?;
             }
         } else if self.ever_held && !self.ending && self.nobody_since.is_none_or(|since| now >= since + NOBODY_EVERY) {
             self.nobody_since = Some(now);
-            let text = "NOBODY HOLDS THE DATABASE: no complete replica is awake. A frozen one that is thawed in time, \
-                        or the broker's log, may still bring it back";
+            let text = "DATA AT RISK: no complete replica is awake. The data may still be recovered from a frozen \
+                 replica that is thawed in time, or from the broker log";
             self.reporter.say(true, Some(text), &json!({ "event": "nobody_holds" }))?;
         }
         Ok(())
@@ -324,10 +324,9 @@ impl Keeper {
     fn begin_end(&mut self, why: &str) -> io::Result<()> {
         self.ending = true;
         let waking = self.planner.waking();
-        let waiting = || format!("; waiting for the answers to {waking} wakes, Ctrl-C does not");
+        let waiting = || format!("; waiting for {waking} pending wake requests (Ctrl-C exits immediately)");
         let wait = if waking == 0 { String::new() } else { waiting() };
-        let text =
-            format!("{why}: nothing is renewed any more, and who is awake stays so until its time is over{wait}");
+        let text = format!("{why}: renewals have stopped, and replicas stay awake until their period ends{wait}");
         self.reporter.say(true, Some(&text), &json!({ "event": "ending", "waking": waking }))
     }
 
@@ -337,7 +336,7 @@ impl Keeper {
         self.reporter.show(now, &standing, true)?;
         let awake: usize = standing.rows.iter().map(|row| row.view.awake).sum();
         let text =
-            format!("dayfly: ended; {awake} replicas are awake for up to {} s", self.orders.policy.awake.as_secs());
+            format!("dayfly: stopped; {awake} replicas stay awake for up to {} s", self.orders.policy.awake.as_secs());
         self.reporter.say(false, Some(&text), &json!({ "event": "ended", "awake": awake }))?;
         match self.held.iter().find_map(|held| Some((held, held.trouble.as_ref()?))) {
             Some((held, trouble)) if !self.held.iter().any(|held| held.answered) => {

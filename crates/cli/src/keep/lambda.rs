@@ -39,7 +39,7 @@ pub fn invoke(
     match (status, failed) {
         (200, None) => serde_json::from_str(&body).map_err(|_| {
             let said = excerpt(body.trim(), SAID_CHARS);
-            Trouble::new(Kind::Foreign, format!("{function} does not answer a wake as Dayfly does: {said}"))
+            Trouble::new(Kind::Foreign, format!("{function} did not return a valid Dayfly wake response: {said}"))
         }),
         (200, Some(_)) => Err(Trouble::new(Kind::Function, format!("{function} failed: {}", function_error(&body)))),
         _ => Err(Trouble { retry_after, ..refusal(function, region, status, error_type.as_deref(), &body) }),
@@ -80,11 +80,13 @@ fn refusal(function: &str, region: &str, status: u16, error_type: Option<&str>, 
         }
         (_, "ExpiredTokenException" | "UnrecognizedClientException" | "InvalidSignatureException")
         | (_, "MissingAuthenticationTokenException" | "InvalidClientTokenId" | "IncompleteSignatureException") => {
-            (Kind::Refused, format!("AWS does not take these credentials: {name}: {said}"))
+            (Kind::Refused, format!("AWS rejected these credentials: {name}: {said}"))
         }
-        (400 | 401 | 403 | 413 | 415, _) => (Kind::Refused, format!("AWS refused with {status} {name}: {said}")),
+        (400 | 401 | 403 | 413 | 415, _) => {
+            (Kind::Refused, format!("AWS rejected the request with {status} {name}: {said}"))
+        }
         // Of 5xx and 409 (a function that is being updated) it is not said that it ran.
-        _ => (Kind::Unreachable, format!("AWS answered {status} {name}: {said}")),
+        _ => (Kind::Unreachable, format!("AWS returned {status} {name}: {said}")),
     };
     Trouble::new(kind, message)
 }
@@ -105,7 +107,7 @@ mod tests {
         let denied = told(403, Some("AccessDeniedException"), r#"{"Message":"not authorized"}"#);
         assert!(denied.kind == Kind::Refused && denied.message.contains("lambda:InvokeFunction"), "{denied:?}");
         let expired = told(403, Some("ExpiredTokenException"), r#"{"message":"expired"}"#);
-        assert!(expired.message.contains("does not take these credentials: ExpiredTokenException"), "{expired:?}");
+        assert!(expired.message.contains("rejected these credentials: ExpiredTokenException"), "{expired:?}");
         assert_eq!(told(502, Some("EFSIOException"), "").kind, Kind::Unreachable);
         assert_eq!(
             function_error(r#"{"errorMessage":"Task timed out after 3.00 seconds"}"#),

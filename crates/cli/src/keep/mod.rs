@@ -36,105 +36,116 @@ use schedule::Schedule;
 use target::{REPLICAS_MAX, Wish};
 
 const AFTER_HELP: &str = "\
-Targets, each with the number of replicas to keep awake there:
-  lambda:FUNCTION@REGION=N   a function of AWS Lambda; FUNCTION may have :ALIAS or :VERSION, or be an ARN. Needs the IAM
-                             action lambda:InvokeFunction, and concurrency for twice N: successors overlap
-  http://HOST=N, https://…   any host of POST /v1/wake: `dayfly up`, a function URL or Spin. On Spin the
-                             request stays open while the replica is awake
+Targets (N is the number of replicas to keep awake):
+  lambda:FUNCTION@REGION=N   an AWS Lambda function. FUNCTION is a name, optionally with :ALIAS or :VERSION,
+                             or an ARN. Needs the IAM action lambda:InvokeFunction, and a concurrency limit
+                             of at least 2N, because each replica overlaps with its successor
+  http://HOST=N, https://…   any host that serves POST /v1/wake: `dayfly up`, a function URL or Spin. On
+                             Spin, the request stays open while the replica is awake
 
-How it keeps them:
-  A replica is woken for --seconds. Before they are over its successor is woken, early enough to be complete while the
-  predecessor is still awake: by twice the longest of the last 32 bootstraps (from the wake to its answer) and one
-  second, at least by --overlap, and at most by half of --seconds, which also holds before a bootstrap was seen. The
-  renewals of all replicas are spread evenly. A wake that fails is tried again after a pause that doubles from 0.5 s to
-  10 s, less a random part up to half of it, or after what the target asks for (retry-after, up to 60 s); while a target
-  fails, one wake is tried in a pause. When no complete replica is awake, it says so loudly: NOBODY HOLDS THE DATABASE.
-  It does not see a replica that is killed between its answer and its end: keep two or more where that may happen.
+Scheduling:
+  Each replica is woken for --seconds. Its successor is woken early enough to finish bootstrapping
+  before that period ends. This overlap is one second plus twice the longest of the last 32 bootstraps,
+  measured from wake request to response. It is at least --overlap and at most half of --seconds; the
+  maximum applies until the first bootstrap has been measured. Renewals are spread evenly over time.
+  A failed wake request is retried with exponential backoff from 0.5 s to 10 s, reduced by up to half at
+  random, or after the target's retry-after (at most 60 s). While a target is failing, it gets one
+  request per backoff interval.
+  If no complete replica is awake, the keeper warns: DATA AT RISK.
+  The keeper cannot detect a replica that is killed after it has responded. Keep two or more awake if
+  that can happen.
 
 While it runs:
-  A line TARGET=N on standard input changes a number at once, or adds a target. More are woken now; fewer are not
-  renewed. (In the background of a shell: give it </dev/null.)
-  Ctrl-C or SIGTERM ends it in good order: nothing is renewed, the answers that are due are waited for, and who is awake
-  stays so until its time is over (but for linger requests, which end with it). A second one does not wait.
+  Write a line TARGET=N to standard input to change a replica count or add a target. Additional replicas
+  are woken immediately, and surplus ones are not renewed. (In a background job, add </dev/null.)
+  Ctrl-C or SIGTERM starts a graceful shutdown: the keeper stops renewing and waits for pending
+  responses. Replicas stay awake until their period ends, except those held awake by an open request.
+  A second signal exits immediately.
 
-Credentials, read anew for each call:
-  AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN; without those the key pair of the profile AWS_PROFILE
-  (or `default`) in ~/.aws/credentials or AWS_SHARED_CREDENTIALS_FILE. Roles of containers and machines, single sign-on
-  and credential_process are not asked: eval \"$(aws configure export-credentials --format env)\" takes a key pair from
-  there. With --endpoint-url none is needed.
+Credentials (reloaded for each call):
+  The keeper uses AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN. If they are unset, it
+  uses the key pair of the profile AWS_PROFILE (or `default`) in ~/.aws/credentials or
+  AWS_SHARED_CREDENTIALS_FILE. Container and instance roles, single sign-on and credential_process are
+  not supported directly; export their credentials first:
+    eval \"$(aws configure export-credentials --format env)\"
+  No credentials are needed with --endpoint-url.
 
 Costs:
-  Counted from what is seen: an environment is billed from its wake to the end of its awake period. The memory is not
-  asked for: tell it with --memory-mb. Prices are those of us-east-1 in November 2025: USD 0.0000166667 for a GB-second
-  on x86-64, 0.0000133334 on arm64, 0.20 for a million requests; 400,000 GB-seconds and a million requests are free in a
-  month. A month has 30 days. The broker is not counted.
+  Costs are estimates: each invocation is counted from its wake request to the end of its awake period.
+  The function's memory size is not queried from AWS, so set --memory-mb. Prices are those of us-east-1
+  in November 2025: USD 0.0000166667 per GB-second on x86-64, 0.0000133334 on arm64, and 0.20 per million
+  requests. The monthly free tier is 400,000 GB-seconds and one million requests. A month counts as 30
+  days. The cost of the broker is not included.
 
 Examples:
-  dayfly keep lambda:dayfly@eu-west-1=4 --dry-run                 the schedule and what it costs
+  dayfly keep lambda:dayfly@eu-west-1=4 --dry-run                 print the schedule and its cost
   dayfly keep lambda:dayfly@eu-west-1=4 lambda:dayfly@us-east-1=2
-  dayfly keep lambda:f@local=2 --endpoint-url http://127.0.0.1:9001   an emulator
-  dayfly keep http://127.0.0.1:8080=3 --seconds 10 --for 5m       a `dayfly up --ephemeral` on this machine
-  echo lambda:dayfly@eu-west-1=8 > pipe                           scale, if standard input is that pipe
+  dayfly keep lambda:f@local=2 --endpoint-url http://127.0.0.1:9001   use a Lambda emulator
+  dayfly keep http://127.0.0.1:8080=3 --seconds 10 --for 5m       use a local `dayfly up --ephemeral`
+  echo lambda:dayfly@eu-west-1=8 > pipe                           scale a keeper that reads from this pipe
 
 Exit codes:
-  0    ended by a signal or --for, in good order; or --dry-run
-  1    every target refused, and none ever answered: no such function, no permission, no credentials
-  2    wrong usage: nothing was sent
-  3    it ended without any answer: nothing could be reached
-  130  ended by a second signal";
+  0    graceful shutdown after a signal or --for; or --dry-run
+  1    every target rejected its requests and none ever succeeded: unknown function, no permission or
+       no credentials
+  2    usage error; nothing was sent
+  3    no target had responded by the time the keeper stopped
+  130  stopped by a second signal";
 
-/// Keep replicas of functions awake, handing the database on
+/// Keep serverless replicas awake so that the data stays in memory
 ///
-/// Functions are frozen between invocations and killed without notice. The keeper wakes so many of each target, and
-/// their successors before they freeze, so that a complete replica is awake at any time.
+/// Serverless functions are frozen between invocations and killed without notice. This command, the
+/// keeper, wakes the requested number of replicas on each target. It wakes a successor before each
+/// one freezes, so that a replica with the complete database is always awake.
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
 pub struct KeepArgs {
-    /// What to keep, and how many replicas of it (see below)
+    /// A target and the number of replicas to keep awake there (see below)
     #[arg(value_name = "TARGET=N", required = true)]
     targets: Vec<Wish>,
 
-    /// For how many seconds a replica is woken, 5 to 840; the function's own timeout must be longer
+    /// Length of each awake period in seconds (5 to 840); the function's timeout must be longer
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(5..=840))]
     seconds: u64,
 
-    /// The least overlap of a successor with its predecessor, in seconds (0.1 to half of --seconds)
+    /// Minimum overlap between a replica and its successor, in seconds (0.1 to half of --seconds)
     #[arg(long, value_name = "SECONDS", default_value = "2", value_parser = crate::client::arguments::seconds)]
     overlap: Duration,
 
-    /// End after this time: seconds, or with a unit as in 90s, 10m, 2h
+    /// Stop after this duration, in seconds or with a unit: 90s, 10m, 2h
     #[arg(long = "for", value_name = "DURATION", value_parser = duration)]
     lasts: Option<Duration>,
 
-    /// Invoke functions here instead of at AWS: an emulator's URL
+    /// URL of a Lambda emulator to use instead of AWS
     #[arg(long, value_name = "URL", value_parser = endpoint)]
     endpoint_url: Option<String>,
 
-    /// The memory of the functions, in MB, for what they cost; the templates set 256
+    /// Memory size of the functions in MB, for the cost estimate; the templates use 256
     #[arg(long, value_name = "MB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(128..=10_240))]
     memory_mb: u32,
 
-    /// The processor of the functions, for what they cost
+    /// CPU architecture of the functions, for the cost estimate
     #[arg(long, value_name = "NAME", default_value = "x86-64")]
     arch: Architecture,
 
-    /// What a GB-second costs, in USD, instead of the list price
+    /// Price of a GB-second in USD, overriding the list price
     #[arg(long, value_name = "USD", value_parser = price)]
     price_gb_s: Option<f64>,
 
-    /// What a million requests cost, in USD, instead of the list price
+    /// Price of a million requests in USD, overriding the list price
     #[arg(long, value_name = "USD", value_parser = price)]
     price_requests: Option<f64>,
 
-    /// How often it tells how all fare, in seconds, unless that is a live table on a terminal
+    /// Seconds between status reports; ignored when a live table is shown on a terminal
     #[arg(long, value_name = "SECONDS", default_value = "10", value_parser = crate::client::arguments::seconds)]
     every: Duration,
 
-    /// Print the schedule of one awake period and its cost a day and a month, and send nothing
+    /// Print the schedule of one awake period and the daily and monthly cost, without sending
+    /// requests
     #[arg(long)]
     dry_run: bool,
 
-    /// Print JSON, an object a line
+    /// Print one JSON object per line
     #[arg(long)]
     json: bool,
 
@@ -179,13 +190,13 @@ pub fn run(args: &KeepArgs) -> anyhow::Result<()> {
 
 fn check(args: &KeepArgs) -> anyhow::Result<()> {
     let is_short = args.overlap <= Duration::from_secs(args.seconds) / 2;
-    ensure!(is_short, Failure::Usage("--overlap is more than half of --seconds".to_owned()));
+    ensure!(is_short, Failure::Usage("--overlap must be at most half of --seconds".to_owned()));
     for (place, Wish { target, .. }) in args.targets.iter().enumerate() {
         let is_new = args.targets[..place].iter().all(|other| other.target != *target);
         ensure!(is_new, Failure::Usage(format!("{target} is given twice")));
     }
     let wanted: usize = args.targets.iter().map(|wish| wish.wanted).sum();
-    let told = || format!("all targets together have at most {REPLICAS_MAX} replicas, not {wanted}");
+    let told = || format!("the total number of replicas cannot exceed {REPLICAS_MAX}, but is {wanted}");
     ensure!(wanted <= REPLICAS_MAX, Failure::Usage(told()));
     Ok(())
 }

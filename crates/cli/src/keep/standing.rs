@@ -135,11 +135,11 @@ impl Standing {
     fn total_text(&self) -> String {
         let held = match (self.holds, self.ever_held) {
             (true, _) => "",
-            (false, true) => "NOBODY HOLDS THE DATABASE: no complete replica is awake. ",
-            (false, false) => "nobody is awake yet; ",
+            (false, true) => "DATA AT RISK: no complete replica is awake. ",
+            (false, false) => "no replica is awake yet; ",
         };
         if !self.rows.iter().any(|row| row.billed) {
-            return format!("{held}successors overlap for {} s; nothing here is billed", seconds(self.overlap_ms));
+            return format!("{held}successors overlap for {} s; no target is billed by AWS", seconds(self.overlap_ms));
         }
         let (used, month) = self.total();
         format!(
@@ -153,7 +153,7 @@ impl Standing {
 
 pub fn month_text(prices: &Prices, month: Use) -> String {
     format!(
-        "a month at this rate: {} GB-s ({} free), {} requests ({} free): USD {}, beyond what is free USD {}",
+        "a month at this rate: {} GB-s ({} free), {} requests ({} free): USD {}, after the free tier USD {}",
         decimals(month.gb_s, 0),
         decimals(FREE_GB_S, 0),
         decimals(month.requests, 0),
@@ -206,16 +206,16 @@ TARGET              WANTED  AWAKE  WAKING  HANDED ON  INVOKED  THROTTLED  FAILED
 lambda:f@eu-west-1  2       3      1       1,234      18       1          0       60.5  0.001012  10.84
 http://127.0.0.1:1  2       3      1       1,234      18       1          0       60.5  -         -
 successors overlap for 2.0 s; USD 0.001012 so far; a month at this rate: 648,000 GB-s (400,000 free), 185,000 requests \
-             (1,000,000 free): USD 10.84, beyond what is free USD 4.13"
+             (1,000,000 free): USD 10.84, after the free tier USD 4.13"
         );
     }
 
     #[test]
     fn nobody_awake_is_said_loudly() {
-        assert!(standing(false).to_lines().contains("NOBODY HOLDS THE DATABASE"));
-        assert!(!standing(true).to_lines().contains("NOBODY"));
+        assert!(standing(false).to_lines().contains("DATA AT RISK"));
+        assert!(!standing(true).to_lines().contains("AT RISK"));
         let begins = Standing { ever_held: false, ..standing(false) };
-        assert!(begins.to_lines().contains("nobody is awake yet"), "before anybody was there is nothing to fear");
+        assert!(begins.to_lines().contains("no replica is awake yet"), "before anybody was there is nothing to fear");
         assert_eq!(standing(false).to_json()["held"], false);
         assert_eq!(standing(true).to_json()["targets"][1]["cost_usd"], Value::Null);
     }

@@ -76,7 +76,7 @@ impl FromStr for Target {
         if text.starts_with("http://") || text.starts_with("https://") {
             let (_, base) = url::parse(text)?;
             if host_of(text).contains('@') {
-                return Err("expected a URL of host, port and perhaps a path, nothing else".to_owned());
+                return Err("expected a URL with only a host, a port and an optional path".to_owned());
             }
             return Ok(Self::Url(base));
         }

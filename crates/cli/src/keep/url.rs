@@ -42,7 +42,7 @@ pub fn wake(
             }
             let answer: Answer = serde_json::from_str(&body).map_err(|_| {
                 let status = Refusal::read(200, &body, false).reason();
-                Trouble::new(Kind::Foreign, format!("{base}/v1/wake does not answer as Dayfly does: {status}"))
+                Trouble::new(Kind::Foreign, format!("{base}/v1/wake did not return a valid Dayfly response: {status}"))
             })?;
             tell(Outcome::Answered(answer));
             return Ok(());
@@ -75,7 +75,7 @@ fn linger(
     match response.status().as_u16() {
         200 => lingers.store(true, Ordering::Relaxed),
         404 | 405 => {
-            let message = format!("{base} answers neither POST /v1/wake nor GET /v1/linger");
+            let message = format!("{base} serves neither POST /v1/wake nor GET /v1/linger");
             return Err(Trouble::new(Kind::Refused, message));
         }
         _ => {
@@ -115,7 +115,7 @@ fn follow(
     if !answered {
         return Err(Trouble::new(
             Kind::Silent,
-            format!("the stream from {base} ended before the replica was complete"),
+            format!("the stream from {base} ended before the replica finished bootstrapping"),
         ));
     }
     tell(Outcome::Ended);
@@ -145,13 +145,13 @@ fn refusal(base: &str, response: &Response<Body>, body: &str) -> Trouble {
     };
     let reason = Refusal::read(status, body, retry_after.is_some()).reason();
     let hint = match status {
-        401 | 403 if reason.contains("token") => "; --token takes one with the right admin",
+        401 | 403 if reason.contains("token") => "; pass --token with an access token that has the `admin` right",
         401 | 403 => {
-            "; a function URL with the auth type AWS_IAM takes --aws-iam, or is kept as lambda:FUNCTION@REGION"
+            "; for a function URL with the auth type AWS_IAM, pass --aws-iam or use the target lambda:FUNCTION@REGION"
         }
         _ => "",
     };
-    Trouble { kind, message: format!("{base} answered {reason}{hint}"), retry_after }
+    Trouble { kind, message: format!("{base} returned an error: {reason}{hint}"), retry_after }
 }
 
 #[cfg(test)]

@@ -99,7 +99,10 @@ fn check_batch(batch: Batch, run: &Run, bad: &mut Bad) -> Result<(), Stop> {
             Verdict::Doubt(reason) => (reason, None, true),
             Verdict::Halt(reason) => return Err(Stop::Refused { range, reason }),
             Verdict::Applied { .. } | Verdict::Unconfirmed(_) | Verdict::TokenRefused => {
-                return Err(Stop::Refused { range, reason: "what answers is no Dayfly".to_owned() });
+                return Err(Stop::Refused {
+                    range,
+                    reason: "the server's response is not a valid Dayfly response".to_owned(),
+                });
             }
         };
         match backoff.pause(Instant::now(), retry_after) {

@@ -1,68 +1,69 @@
 //! What `dayfly load --help` says below the options.
 
 pub const LOAD: &str = "\
-The file:
-  One operation a line, as a JSON object with type, key and operation (at most 1 MiB a line):
+File format:
+  Each line is a JSON object with a type, a key and one operation, and is at most 1 MiB long:
     {\"type\":\"gcounter\",\"key\":\"visits\",\"increment\":3}
     {\"type\":\"orset\",\"key\":\"tags\",\"add\":[\"red\",\"green\"]}
     {\"type\":\"lwwregister\",\"key\":\"greeting\",\"set\":\"good day\"}
     {\"type\":\"map\",\"key\":\"user:7\",\"update\":{\"visits\":{\"type\":\"gcounter\",\"increment\":1}}}
     {\"type\":\"orset\",\"key\":\"tags\",\"delete\":true}
-  Blank lines and lines that begin with # are passed over, but counted.
-  With --csv, or if its name ends with .csv, it is a table, as spreadsheets save it; operation and value are what
-  `dayfly update` takes, with `delete` besides, and an empty value is none:
+  Blank lines and lines that start with # are skipped, but count in line numbers.
+  With --csv, or if the file name ends in .csv, the input is CSV. The operations and values are those of
+  `dayfly update`, plus `delete`. Leave the value empty if the operation takes none:
     type,key,operation,value
     gcounter,visits,increment,3
     orset,tags,add,red
 
 Bad lines:
-  A file is checked to its end before anything of it is applied, also if it is standard input (`< FILE`). If lines are bad,
-  they are told with their numbers and reasons, and nothing is loaded: correct them, and give the same command again.
-  What comes through a pipe is applied as it comes. There the run ends at a bad line, with all before it applied, and says
-  from which line to go on; with --mark the same command does so by itself. That also happens in a file, where a line turns
-  out to be bad only when it is applied (a counter at its bound).
-  With --skip-bad bad lines are told and passed over for good, also with --mark. Load them from a file of their own once
-  they are corrected.
+  A file, including redirected standard input (`< FILE`), is validated before anything is applied. Bad
+  lines are reported with their numbers and reasons, and nothing is loaded. Fix them and run the same
+  command again.
+  Input from a pipe is applied as it arrives. The load stops at the first bad line, with all earlier lines
+  applied, and prints the line to resume from. With --mark, the same command resumes there automatically.
+  A file load stops in the same way if a line fails only when applied, such as a counter at its limit.
+  With --skip-bad, bad lines are reported and skipped, and --mark does not return to them. Fix them and
+  load them from a separate file.
 
-Order:
-  With one connection, batches are applied in the order of their lines: each is taken only by a replica that has seen
-  those before it. (The token that says so names at most 16 replicas' writes. Over a run in which more of them write, it
-  begins anew, after a pause in which what it named arrives.) With --unordered, or more than one connection, batches may
-  be taken by replicas that have not seen the earlier ones; that is as good where the order does not matter: counters,
-  sets that only grow, maxregisters and minregisters.
+Ordering:
+  With one connection, batches are applied in file order: a replica accepts a batch only after it has
+  seen the earlier ones. (This uses a session token, which covers the writes of at most 16 replicas. If
+  more replicas take part, the loader pauses to let the earlier writes propagate and starts a new token.)
+  With --unordered or several connections, a replica may apply a batch without having seen earlier ones.
+  That is safe for operations that commute: counters, grow-only sets, maxregisters and minregisters.
 
-When something fails:
-  What the cluster refuses for now (busy, nobody awake, not reachable) has changed nothing, and is tried again for
-  --retry seconds.
-  A batch that one replica has applied, but the broker did not confirm in time, is not sent again, since that replica
-  does so. Its lines are told and count as not confirmed; lines after it do not wait for them.
-  If the connection breaks, or the replica is lost, after a batch was sent, it may have been applied or not, as a
-  whole. If it holds nothing but `set` of lwwregisters, maxregisters and minregisters, `add` to gsets, `remove` from
-  orsets and maps, operations of twopsets, and `delete`, it is sent again: twice is as good as once (only, a later
-  `delete` of the same key may miss what the lost replica wrote, if that still arrives). Else the run ends and says which
-  lines are in doubt. With --retry-ambiguous they are sent again all the same: counters may then count twice, and what
-  later lines take back may stay.
-  At the end a complete replica is looked for that has all that was written, for --retry seconds. If there is none, as
-  when all complete replicas were killed at once, the run says which lines are not certain: part of what they wrote may be
-  lost.
-  A run that ends early, also by Ctrl-C, says from which line to go on; all before it are done. (A second Ctrl-C does
-  not wait for the answers that are due.)
+Failures:
+  Temporary errors (busy, no replica awake, unreachable) change nothing and are retried for --retry seconds.
+  If a replica applied a batch but the broker did not confirm it in time, the replica republishes it, so
+  the loader does not resend it. Its lines are reported as not confirmed, and later lines do not wait for them.
+  If the connection or the replica fails after a batch was sent, the outcome is unknown: either the whole
+  batch was applied or none of it. The loader resends the batch if all of its operations are idempotent:
+  `set` on an lwwregister, maxregister or minregister, `add` on a gset, `remove` on an orset or map, any
+  twopset operation, and `delete`. (A later `delete` of the same key can still miss the first copy, if that
+  arrives late.) Otherwise the load stops and reports which lines are in doubt. --retry-ambiguous resends
+  them anyway, so counters may count twice, and values that later lines remove may reappear.
+  After the last batch, the loader waits up to --retry seconds for a complete replica that has all of the
+  writes. If there is none, for example because all complete replicas were killed at once, it reports the
+  lines whose writes may be lost.
+  A load that stops early, including on Ctrl-C, prints the line to resume from. All earlier lines are done.
+  A second Ctrl-C exits without waiting for pending responses.
 
-With --mark KEY:
-  Each batch also sets the maxregister KEY to the number of its last line, and is applied with it or not at all. So
-  nothing stays in doubt: if no answer comes, the mark is read for --settle seconds, and --retry more while no complete
-  replica tells it. If it reaches the batch, that was applied and the run goes on; if it does not, the batch is sent
-  again. If it cannot be read, the run ends as above.
-  Each run begins by reading it, for --settle seconds as well, and goes on behind it; so after any end, even a crash,
-  the same command does the rest, and --from-line is refused. (Lines at which no batch was applied, being bad or blank,
-  may be told again.) Take a new KEY for each file, and let nothing else write it: of another file's mark only one
-  beyond this file's end is noticed.
-  It takes one connection and the order above: batches that overtake each other would lift the mark over lines that are
-  not applied.
-  What remains is a risk at both ends. A batch that is still under way after --settle seconds (in a slow broker, or in
-  a replica that hung, or was frozen before its writes were out) is sent again and counts twice if it still arrives:
-  take more seconds where messages take longer. And one that is seen on a replica, while the broker does not have it
-  yet, is lost if that replica is killed right then.
+Resuming with --mark KEY:
+  Each batch atomically sets the maxregister KEY, the mark, to the number of its last line. If a batch gets
+  no response, the loader polls the mark for --settle seconds, and for up to --retry seconds more if no
+  complete replica responds. If the mark has reached the batch, the batch was applied and the load continues.
+  Otherwise the batch is resent. If the mark cannot be read, the load stops as described above.
+  Each load first polls the mark for --settle seconds and starts after that line. Running the same command
+  again therefore finishes the load, even after a crash, and --from-line is not allowed. Bad lines after the
+  last applied batch may be reported again.
+  Use a new KEY for each file, and do not write to it from elsewhere. The loader detects the mark of another
+  file only if it points past the end of this one.
+  --mark requires one connection and ordered batches. Otherwise a later batch could move the mark past lines
+  that have not been applied.
+  Two risks remain. A batch that is still in flight after --settle seconds (in a slow broker, or in a replica
+  that hung or was frozen before publishing it) is resent, and counts twice if the first copy also arrives.
+  Increase --settle if messages can take longer. And a batch that is visible on a replica but has not reached
+  the broker is lost if that replica is killed at that moment.
 
 Examples:
   dayfly load operations.jsonl
@@ -71,5 +72,9 @@ Examples:
   zcat big.jsonl.gz | dayfly load - --connections 4 --json
 
 Exit codes:
-  0 all lines applied, and a complete replica has them; 1 some were bad, or the run ended because of a refusal; 2 wrong
-  usage; 3 not reachable; 5 some lines are in doubt, not confirmed yet, or not certain to have survived; 130 interrupted";
+  0    all lines were applied, and a complete replica has them
+  1    some lines were bad, or the cluster rejected a batch
+  2    usage error
+  3    unreachable
+  5    some lines are in doubt, are not confirmed yet, or may have been lost
+  130  interrupted";

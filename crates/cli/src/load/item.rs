@@ -20,7 +20,7 @@ pub struct Item {
 /// Reads a line; none if it is blank or a comment (`#`). An error is for people.
 pub fn parse(line: u64, bytes: Vec<u8>) -> Result<Option<Item>, String> {
     let text = String::from_utf8(bytes)
-        .map_err(|error| format!("no UTF-8 after {} bytes", error.utf8_error().valid_up_to()))?;
+        .map_err(|error| format!("invalid UTF-8 after {} bytes", error.utf8_error().valid_up_to()))?;
     // Where files were joined, a byte-order mark stands in their midst.
     let json = text.trim().trim_start_matches('\u{feff}');
     if json.is_empty() || json.starts_with('#') {
@@ -30,8 +30,8 @@ pub fn parse(line: u64, bytes: Vec<u8>) -> Result<Option<Item>, String> {
     let told = |error: &serde_json::Error| error.to_string().split(" at line ").next().unwrap_or_default().to_owned();
     let Members(members) = serde_json::from_str(json).map_err(|error| match error.is_data() {
         true => told(&error),
-        false if is_header(json) => "no JSON object: a table needs --csv".to_owned(),
-        false => format!("no JSON object: {}, at byte {}", told(&error), error.column()),
+        false if is_header(json) => "not a JSON object: use --csv for CSV input".to_owned(),
+        false => format!("not a JSON object: {}, at byte {}", told(&error), error.column()),
     })?;
     let (mut type_name, mut key, mut operation) = (None, None, None);
     for (name, value) in members {
@@ -43,21 +43,21 @@ pub fn parse(line: u64, bytes: Vec<u8>) -> Result<Option<Item>, String> {
             _ => {
                 if let Some(first) = &operation {
                     let [first, second] = [first, &name].map(|name| text::excerpt(name, 40));
-                    return Err(format!("a line holds one operation, not \"{first}\" and \"{second}\""));
+                    return Err(format!("a line must have one operation, not \"{first}\" and \"{second}\""));
                 }
                 operation = Some(name);
                 continue;
             }
         };
         if member.replace(serde_json::from_str(value.get()).map_err(|error| told(&error))?).is_some() {
-            return Err(format!("the member \"{name}\" stands twice"));
+            return Err(format!("the field \"{name}\" appears twice"));
         }
     }
-    let type_name = type_name.ok_or("the member \"type\" is missing")?;
-    let key = key.ok_or("the member \"key\" is missing")?;
+    let type_name = type_name.ok_or("the field \"type\" is missing")?;
+    let key = key.ok_or("the field \"key\" is missing")?;
     let operation = operation.ok_or("the operation is missing, such as \"increment\":1")?;
     if !(1..=KEY_BYTES).contains(&key.len()) {
-        return Err(format!("a key has 1 to {KEY_BYTES} bytes, this has {}", key.len()));
+        return Err(format!("a key must have 1 to {KEY_BYTES} bytes, but this has {}", key.len()));
     }
     let repeatable = repeatable(&type_name, &operation);
     let json = if json.len() == text.len() { text } else { json.to_owned() };
@@ -108,16 +108,16 @@ mod tests {
     fn a_bad_line_is_refused_with_its_reason() {
         let long_key = format!(r#"{{"type":"gset","key":"{}","add":[1]}}"#, "k".repeat(1025));
         let cases = [
-            ("{\"type\":\"gset\"", "no JSON object"),
+            ("{\"type\":\"gset\"", "not a JSON object"),
             ("[1]", "expected an object such as"),
-            ("Type\tKey\tOperation\tValue", "a table needs --csv"),
-            ("{\"type\":\"gset\",\"key\":\"k\",\"add\":[1]} x", "no JSON object: trailing characters"),
-            ("{\"type\":\"gset\",\"key\":\"k\",\"add\":[01]}", "no JSON object"),
+            ("Type\tKey\tOperation\tValue", "use --csv for CSV input"),
+            ("{\"type\":\"gset\",\"key\":\"k\",\"add\":[1]} x", "not a JSON object: trailing characters"),
+            ("{\"type\":\"gset\",\"key\":\"k\",\"add\":[01]}", "not a JSON object"),
             ("{\"key\":\"k\",\"add\":[1]}", "\"type\" is missing"),
             ("{\"type\":\"gset\",\"add\":[1]}", "\"key\" is missing"),
             ("{\"type\":\"gset\",\"key\":\"k\"}", "operation is missing"),
             ("{\"type\":\"gset\",\"key\":\"k\",\"add\":[1],\"remove\":[1]}", "not \"add\" and \"remove\""),
-            ("{\"type\":\"gset\",\"type\":\"gset\",\"key\":\"k\",\"add\":[1]}", "\"type\" stands twice"),
+            ("{\"type\":\"gset\",\"type\":\"gset\",\"key\":\"k\",\"add\":[1]}", "\"type\" appears twice"),
             ("{\"type\":\"gset\",\"key\":\"\",\"add\":[1]}", "this has 0"),
             ("{\"type\":\"gset\",\"key\":7,\"add\":[1]}", "expected a string"),
             (&long_key, "this has 1025"),
@@ -126,7 +126,7 @@ mod tests {
             let error = parsed(line).expect_err("refused");
             assert!(error.contains(part) && !error.contains("line 1"), "{line}: {error}");
         }
-        assert_eq!(parse(1, b"{\xff}".to_vec()), Err("no UTF-8 after 1 bytes".to_owned()));
+        assert_eq!(parse(1, b"{\xff}".to_vec()), Err("invalid UTF-8 after 1 bytes".to_owned()));
     }
 
     #[test]

@@ -99,27 +99,27 @@ impl Rest {
     pub fn advice(&self, marked: bool) -> Vec<String> {
         let mut advice = vec![format!("every line before {} is done", self.first())];
         for range in &self.in_doubt {
-            advice.push(format!("{range} may have been applied or not, together"));
+            advice.push(format!("{range} may or may not have been applied (all or nothing)"));
         }
         if marked {
-            advice.push("go on with the same --mark: it tells from which line".to_owned());
+            advice.push("resume with the same --mark, which records the line to continue from".to_owned());
             return advice;
         }
         match (&self.gaps[..], &self.in_doubt[..]) {
-            ([], []) => advice.push(format!("go on with --from-line {}", self.from)),
+            ([], []) => advice.push(format!("resume with --from-line {}", self.from)),
             ([], [range]) if range.first == self.from => advice.push(format!(
-                "if they were not, go on with --from-line {}, else with --from-line {}",
+                "if they were not applied, resume with --from-line {}, otherwise with --from-line {}",
                 range.first,
                 range.last + 1
             )),
             (gaps, in_doubt) => {
                 if !in_doubt.is_empty() {
-                    advice.push("go on as follows, without those that were applied".to_owned());
+                    advice.push("resume as follows, leaving out any lines that were applied".to_owned());
                 }
                 for gap in gaps {
-                    advice.push(format!("go on with --from-line {} --to-line {}", gap.first, gap.last));
+                    advice.push(format!("resume with --from-line {} --to-line {}", gap.first, gap.last));
                 }
-                advice.push(format!("go on with --from-line {}", self.from));
+                advice.push(format!("resume with --from-line {}", self.from));
             }
         }
         advice
@@ -145,7 +145,7 @@ mod tests {
         }
         assert_eq!(ledger.rest(), Rest { gaps: vec![], from: 14, in_doubt: vec![] });
         assert_eq!(ledger.done.len(), 1, "ranges that meet are one");
-        assert_eq!(ledger.rest().advice(false), ["every line before 14 is done", "go on with --from-line 14"]);
+        assert_eq!(ledger.rest().advice(false), ["every line before 14 is done", "resume with --from-line 14"]);
     }
 
     #[test]
@@ -161,9 +161,9 @@ mod tests {
             rest.advice(false),
             [
                 "every line before 11 is done",
-                "go on with --from-line 11 --to-line 20",
-                "go on with --from-line 31 --to-line 40",
-                "go on with --from-line 51"
+                "resume with --from-line 11 --to-line 20",
+                "resume with --from-line 31 --to-line 40",
+                "resume with --from-line 51"
             ]
         );
         ledger.done(range(31, 40), 0);
@@ -177,8 +177,8 @@ mod tests {
         ledger.done(range(1, 10), 0);
         ledger.sent(range(11, 20));
         let advice = ledger.rest().advice(false);
-        assert_eq!(advice[1], "lines 11 to 20 may have been applied or not, together");
-        assert_eq!(advice[2], "if they were not, go on with --from-line 11, else with --from-line 21");
+        assert_eq!(advice[1], "lines 11 to 20 may or may not have been applied (all or nothing)");
+        assert_eq!(advice[2], "if they were not applied, resume with --from-line 11, otherwise with --from-line 21");
         let marked = ledger.rest().advice(true);
         assert_eq!((&marked[..2], marked.len()), (&advice[..2], 3));
         assert!(marked[2].contains("--mark") && !marked[2].contains("--from-line"), "{marked:?}");

@@ -22,9 +22,9 @@ pub struct Line {
 pub fn refuse_other_text(begin: &[u8]) -> io::Result<()> {
     match begin {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..] => {
-            Err(io::Error::other("it is in UTF-16: save it in UTF-8"))
+            Err(io::Error::other("the file is UTF-16: save it as UTF-8"))
         }
-        [0x1f, 0x8b, ..] => Err(io::Error::other("it is compressed: `zcat FILE | dayfly load -` loads it")),
+        [0x1f, 0x8b, ..] => Err(io::Error::other("the file is compressed: use `zcat FILE | dayfly load -`")),
         _ => Ok(()),
     }
 }
@@ -64,8 +64,10 @@ impl<R: Read> Lines<R> {
                 text.drain(..BYTE_ORDER_MARK.len());
             }
             if text.trim_ascii_start().starts_with(b"[") {
-                let way_out = "`jq -c '.[]' FILE | dayfly load -` loads it";
-                return Err(io::Error::other(format!("it is a JSON array, and no operation a line: {way_out}")));
+                let way_out = "use `jq -c '.[]' FILE | dayfly load -`";
+                return Err(io::Error::other(format!(
+                    "the file is a JSON array instead of one operation per line: {way_out}"
+                )));
             }
         }
         let text = if is_too_long { Err(format!("longer than {LINE_BYTES} bytes")) } else { Ok(text) };

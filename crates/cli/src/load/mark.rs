@@ -77,7 +77,7 @@ impl Mark {
                     known = line;
                     String::new()
                 }
-                Ok(line) => format!("it is at line {line}, although it was at {known} before"),
+                Ok(line) => format!("the mark went back from line {known} to line {line}"),
                 Err(Unread::NoAnswer(reason)) => reason,
                 Err(unread) => return Err(unread),
             };
@@ -99,7 +99,7 @@ impl Mark {
         let answer = server.ask(Ask { method: "GET", path: &self.path, after, ..Ask::default() });
         let answer = answer.map_err(|silence| Unread::NoAnswer(silence.to_string()))?;
         if answer.incomplete {
-            return Err(Unread::NoAnswer("the replica that answers is still being filled".to_owned()));
+            return Err(Unread::NoAnswer("the responding replica is still bootstrapping".to_owned()));
         }
         match answer.refusal() {
             Some(refusal) if refusal.code.as_deref() == Some("no_such_key") => Ok(0),
@@ -112,9 +112,9 @@ impl Mark {
 
 fn line(body: &str) -> Result<u64, Unread> {
     let whole: Value = serde_json::from_str(body).unwrap_or_default();
-    let value = whole.get("value").ok_or_else(|| Unread::Foreign("the answer holds no value".to_owned()))?;
+    let value = whole.get("value").ok_or_else(|| Unread::Foreign("the response has no value".to_owned()))?;
     let line = value.as_u64().filter(|line| *line < u64::MAX);
-    line.ok_or_else(|| Unread::Foreign(format!("its value {value} is no line of a file")))
+    line.ok_or_else(|| Unread::Foreign(format!("its value {value} is not a line number")))
 }
 
 #[cfg(test)]
@@ -133,7 +133,7 @@ mod tests {
         assert!(matches!(line(r#"{"value":7}"#), Ok(7)));
         for value in ["1.5", "-1", "18446744073709551615", "1e30"] {
             let told = line(&format!("{{\"value\":{value}}}"));
-            assert!(matches!(told, Err(Unread::Foreign(what)) if what.contains("no line of a file")), "{value}");
+            assert!(matches!(told, Err(Unread::Foreign(what)) if what.contains("not a line number")), "{value}");
         }
         assert!(matches!(line("<html>"), Err(Unread::Foreign(_))));
     }

@@ -53,64 +53,69 @@ const LINGER: Duration = Duration::from_millis(50);
 const BAR: &str = "{wide_bar} {percent:>3}%  {msg}  {elapsed}, {eta} left";
 const SPINNER: &str = "{spinner} {msg}  {elapsed}";
 
-/// Apply many operations from a file of JSON lines
+/// Bulk-load operations from a JSON Lines or CSV file
 #[derive(Clone, Debug, Args)]
 #[command(after_help = help::LOAD)]
 pub struct LoadArgs {
-    /// The file, or - for standard input
+    /// Input file, or - for standard input
     file: PathBuf,
 
-    /// The file is a table with the columns type, key, operation and value, and a row is a line: so is one that is called .csv
+    /// Read CSV with the columns type, key, operation and value (the default for .csv files). Each
+    /// row counts as one line
     #[arg(long)]
     csv: bool,
 
-    /// Begin with this line, counted from 1
+    /// First line to load, counted from 1
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     from_line: u64,
 
-    /// End after this line
+    /// Last line to load
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     to_line: Option<u64>,
 
-    /// Operations in a batch at most, 1 to 10,000; it also ends at 56 KiB of JSON, to fit one frame
+    /// Maximum operations per batch (1 to 10,000). Batches are also limited to 56 KiB of JSON, to
+    /// fit in one frame
     #[arg(long, value_name = "N", default_value_t = 1000,
           value_parser = clap::value_parser!(u16).range(1..=batch::MOST_OPERATIONS))]
     batch: u16,
 
-    /// Batches under way at once, 1 to 64; with more than one their order is not kept
+    /// Number of batches in flight at once (1 to 64). With more than one, batches may be applied
+    /// out of order
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=64))]
     connections: u8,
 
-    /// Do not wait for a replica that has seen the batches before
+    /// Do not wait for a replica that has seen the earlier batches
     #[arg(long)]
     unordered: bool,
 
-    /// Pass over bad lines, and load the others
+    /// Skip bad lines and load the rest
     #[arg(long)]
     skip_bad: bool,
 
-    /// End at the first bad line: so it is without --skip-bad
+    /// Stop at the first bad line (the default without --skip-bad)
     #[arg(long, hide = true, conflicts_with = "skip_bad")]
     strict: bool,
 
-    /// Send again what may have been applied
+    /// Resend batches whose outcome is unknown, even if they may then be applied twice
     #[arg(long)]
     retry_ambiguous: bool,
 
-    /// How long one batch is tried again, and how long a replica is looked for that has all, in seconds (0.1 to 3600)
+    /// Seconds to keep retrying a batch, and to wait for a replica with all writes at the end (0.1
+    /// to 3600)
     #[arg(long, value_name = "SECONDS", default_value = "60", value_parser = seconds)]
     retry: Duration,
 
-    /// Keep in the maxregister KEY how far the cluster has come, to go on there and to resolve doubts (see below)
+    /// Record progress in the maxregister KEY, to resume a load and resolve unknown outcomes (see
+    /// below)
     #[arg(long, value_name = "KEY", value_parser = key_name,
           conflicts_with_all = ["from_line", "unordered", "retry_ambiguous"])]
     mark: Option<String>,
 
-    /// How long what is under way may take to arrive, in seconds (0.1 to 3600): so long the mark is read
+    /// Seconds to poll the mark while batches in flight arrive (0.1 to 3600)
     #[arg(long, value_name = "SECONDS", default_value = "3", value_parser = seconds, requires = "mark")]
     settle: Duration,
 
-    /// Show no progress; bad lines and the summary are told all the same
+    /// Hide progress; bad lines and the summary are still printed
     #[arg(long, short)]
     quiet: bool,
 
@@ -144,7 +149,7 @@ impl LoadArgs {
 pub fn run(args: &LoadArgs) -> anyhow::Result<ExitCode> {
     let is_range = args.to_line.is_none_or(|to_line| to_line >= args.from_line);
     ensure!(is_range, Failure::Usage("--to-line is before --from-line".to_owned()));
-    let reason = "--mark takes one connection: its batches must not overtake each other";
+    let reason = "--mark requires one connection, because batches must be applied in order";
     ensure!(args.mark.is_none() || args.connections == 1, Failure::Usage(reason.to_owned()));
     let server = Server::new(&args.cluster)?;
     let (input, bytes) = open(&args.file)?;
@@ -171,7 +176,7 @@ pub fn run(args: &LoadArgs) -> anyhow::Result<ExitCode> {
             for_signals.flag.raise(Stop::Interrupted);
             for_signals
                 .progress
-                .say("interrupted: waiting for the answers that are due; Ctrl-C again to give up on them");
+                .say("interrupted: waiting for pending responses; press Ctrl-C again to exit immediately");
         } else {
             // A panic hook or destructor has nothing to do here: what is under way is in doubt, and is told as such.
             std::process::exit(i32::from(report(&for_signals, Some(Stop::Interrupted))));
@@ -226,7 +231,7 @@ fn find(mark: &Mark, server: &Server) -> Result<u64, Failure> {
     match mark.watch(server, &Flag::default(), tell, None, 0, u64::MAX) {
         Ok(0) => Ok(0),
         Ok(line) => {
-            eprintln!("dayfly: mark {}: lines up to {line} are done, going on behind it", mark.name());
+            eprintln!("dayfly: mark {}: lines up to {line} are done, resuming after them", mark.name());
             Ok(line)
         }
         Err(Unread::Foreign(what)) => Err(Failure::Usage(format!("--mark {}: {what}", mark.name()))),
@@ -307,7 +312,7 @@ fn cut_all(run: &Run, told: &Receiver<Message>, cutter: &mut Cutter, batches: &S
             Ok(Message::Failed(reason)) => return Some(Stop::Input(reason)),
             Err(RecvTimeoutError::Timeout) => cutter.flush(),
             Err(RecvTimeoutError::Disconnected) => {
-                return Some(Stop::Input("the reading thread has ended".to_owned()));
+                return Some(Stop::Input("the reader thread stopped unexpectedly".to_owned()));
             }
         };
         if let Some(batch) = finished
@@ -343,7 +348,7 @@ fn report(run: &Run, stop: Option<Stop>) -> u8 {
         None => {}
         Some(stop @ (Stop::BadFile { .. } | Stop::Uncertain { .. })) => run.progress.say(&stop.to_string()),
         Some(stop) => {
-            run.progress.say(&format!("the run ended early: {stop}"));
+            run.progress.say(&format!("the load stopped early: {stop}"));
             summary.rest.advice(run.mark.is_some()).iter().for_each(|line| run.progress.say(&format!("  {line}")));
         }
     }

@@ -59,7 +59,7 @@ fn fault(row: &[u8], separator: u8) -> Option<&'static str> {
             Place::Closed if is_end => Place::Begin,
             Place::Closed => {
                 return Some(
-                    "behind a closing quotation mark there is more: within a text in quotes, write two for one",
+                    "unexpected text after a closing quotation mark: inside a quoted field, double each quotation mark",
                 );
             }
         };
@@ -80,7 +80,7 @@ mod tests {
         }
         assert_eq!(fault(b"a,\"red\nb,c\n", b','), Some("a quotation mark is not closed"));
         for row in ["\"5\" pipe\"", "\"a\" ,b", "\"a\";b"] {
-            assert!(fault(row.as_bytes(), b',').is_some_and(|fault| fault.contains("there is more")), "{row}");
+            assert!(fault(row.as_bytes(), b',').is_some_and(|fault| fault.contains("unexpected text after")), "{row}");
         }
     }
 

@@ -80,7 +80,7 @@ impl Run {
             let (reason, is_final) = match self.server.ask(ask) {
                 Ok(answer) => match answer.refusal() {
                     None if !answer.incomplete => return None,
-                    None => ("the replica that answers is still being filled".to_owned(), false),
+                    None => ("the responding replica is still bootstrapping".to_owned(), false),
                     Some(refusal) => (refusal.reason(), refusal.outcome() == Outcome::Refused),
                 },
                 Err(silence) => (silence.to_string(), false),
@@ -175,7 +175,7 @@ impl<'a> Sender<'a> {
                 Verdict::Unconfirmed(refusal) => {
                     let reason = refusal.reason();
                     run.progress.say(&format!(
-                        "{range}: applied on one replica, which will send them again; not confirmed yet: {reason}"
+                        "{range}: applied on one replica, which will republish the batch; not confirmed yet: {reason}"
                     ));
                     self.finish(&batch, batch.items.len(), batch.items.len());
                     return Next::Done;
@@ -198,7 +198,11 @@ impl<'a> Sender<'a> {
                 // The token is full, or (as may be after a restart) not understood. The batch itself can still wait
                 // for what the full one names; those after it wait for this batch, and time does the rest.
                 Verdict::TokenRefused if self.written.is_none() => {
-                    return self.give_up(&batch, "a token was refused, though none was sent".to_owned(), true);
+                    return self.give_up(
+                        &batch,
+                        "the server rejected a session token, but none was sent".to_owned(),
+                        true,
+                    );
                 }
                 Verdict::TokenRefused => {
                     if !joins {
@@ -224,7 +228,7 @@ impl<'a> Sender<'a> {
                             counts.doubts_lost += 1;
                         });
                         backoff.postpone(asked.elapsed());
-                        reason.push_str("; not applied, as the mark tells");
+                        reason.push_str("; not applied, according to the mark");
                     } else if !run.args.retry_ambiguous && !batch.repeatable() {
                         return self.give_up(&batch, reason, true);
                     }
@@ -236,7 +240,7 @@ impl<'a> Sender<'a> {
             };
             if !told && begun.elapsed() >= PATIENCE {
                 told = true;
-                run.progress.say(&format!("{range} wait: {reason}"));
+                run.progress.say(&format!("retrying {range}: {reason}"));
             }
             run.with_books(|_, counts| counts.retries += 1);
             if run.flag.pause(pause) {
@@ -284,11 +288,13 @@ impl<'a> Sender<'a> {
                 flag.pause(SPREAD);
                 return Some(Next::Done);
             }
-            Ok(line) => format!("it is at line {line}, which was not sent yet: something else sets it"),
+            Ok(line) => {
+                format!("it is at line {line}, which has not been sent yet, so another client is writing to it")
+            }
             Err(Unread::Interrupted) => return Some(self.leave(batch)),
             Err(Unread::NoAnswer(problem) | Unread::Foreign(problem)) => problem,
         };
-        Some(self.give_up(batch, format!("{reason}; and the mark does not help: {problem}"), true))
+        Some(self.give_up(batch, format!("{reason}; and the mark cannot resolve the outcome: {problem}"), true))
     }
 
     fn finish(&self, batch: &Batch, applied: usize, unconfirmed: usize) {

@@ -62,7 +62,7 @@ impl<R: Read> Sheet<R> {
         let columns = self.places.iter().flatten().count();
         if self.row.len() > columns {
             return Err(format!(
-                "it has {} columns, and the header {columns}: put a text with a separator in quotes",
+                "the row has {} columns, but the header has {columns}: quote any field that contains the separator",
                 self.row.len()
             ));
         }
@@ -72,7 +72,7 @@ impl<R: Read> Sheet<R> {
         let cell = |place: Option<usize>| {
             let bytes = place.and_then(|place| self.row.get(place)).unwrap_or_default();
             let bytes = bytes.strip_prefix(b" ").filter(|_| self.is_spaced && place != Some(0)).unwrap_or(bytes);
-            str::from_utf8(bytes).map_err(|_| "it is not in UTF-8: save the file so".to_owned())
+            str::from_utf8(bytes).map_err(|_| "the row is not valid UTF-8: save the file as UTF-8".to_owned())
         };
         let [type_name, key, verb, value] = self.places.map(cell);
         let (type_name, key, verb, value) = (type_name?.trim(), key?, verb?.trim(), value?);
@@ -87,14 +87,15 @@ impl<R: Read> Sheet<R> {
         };
         let is_number = matches!(verb, "increment" | "decrement") || matches!(type_name, "maxregister" | "minregister");
         if self.separator == b';' && is_number && has_thousands(value) {
-            return Err(format!("{value} can mean thousands or a fraction: write it without a point"));
+            return Err(format!(
+                "{value} is ambiguous, because the dot could be a thousands separator or a decimal point: write \
+                 it without a dot"
+            ));
         }
         let operation = if verb == "delete" {
             if !value.is_empty() {
-                return Err(
-                    "`delete` takes no value, since it deletes the whole key; `remove` takes elements out of it"
-                        .to_owned(),
-                );
+                return Err("`delete` takes no value, since it deletes the whole key; use `remove` to remove elements"
+                    .to_owned());
             }
             r#"{"delete":true}"#.to_owned()
         } else {
@@ -119,15 +120,16 @@ fn has_thousands(number: &str) -> bool {
 }
 
 fn places(header: &ByteRecord) -> io::Result<[Option<usize>; 4]> {
-    let wrong = |what: String| io::Error::other(format!("{what}: it begins with the columns {}", COLUMNS.join(", ")));
+    let wrong =
+        |what: String| io::Error::other(format!("{what}: the first row must name the columns {}", COLUMNS.join(", ")));
     if header.is_empty() {
-        return Err(wrong("it is empty".to_owned()));
+        return Err(wrong("the file is empty".to_owned()));
     }
     let mut places = [None; 4];
     for (at, name) in header.iter().enumerate() {
         let name = String::from_utf8_lossy(name).trim().to_lowercase();
         let column = COLUMNS.iter().position(|column| *column == name);
-        places[column.ok_or_else(|| wrong(format!("there is no column {name:?}")))?] = Some(at);
+        places[column.ok_or_else(|| wrong(format!("unknown column {name:?}")))?] = Some(at);
     }
     match COLUMNS.iter().zip(places).find(|(name, place)| place.is_none() && **name != "value") {
         Some((name, _)) => Err(wrong(format!("the column {name:?} is missing"))),
@@ -197,10 +199,10 @@ mod tests {
     #[test]
     fn what_is_wrong_is_named_with_its_row() {
         for (table, part) in [
-            ("", "it is empty"),
+            ("", "the file is empty"),
             ("key,value\n", "\"type\" is missing"),
-            ("type,key,operation,value,ttl\n", "no column \"ttl\""),
-            ("{\"type\":\"gcounter\",\"key\":\"n\",\"increment\":1}\n", "no column"),
+            ("type,key,operation,value,ttl\n", "unknown column \"ttl\""),
+            ("{\"type\":\"gcounter\",\"key\":\"n\",\"increment\":1}\n", "unknown column"),
             ("t\0y\0p\0e\0", "UTF-16"),
         ] {
             let error = read(table).expect_err(table).to_string();
@@ -217,7 +219,7 @@ mod tests {
             assert!(matches!(&rows[..], [(2, Err(why))] if why.contains(part)), "{rows:?}");
         }
         assert!(rows[0].0 == 2 && rows[0].1.as_ref().is_err_and(|why| why.contains("not `x`")), "{rows:?}");
-        assert!(rows[1].1.as_ref().is_err_and(|why| why.contains("5 columns, and the header 4")), "{rows:?}");
+        assert!(rows[1].1.as_ref().is_err_and(|why| why.contains("5 columns, but the header has 4")), "{rows:?}");
         assert!(rows[2].1.is_ok(), "{rows:?}");
     }
 }

@@ -45,24 +45,24 @@ impl fmt::Display for Stop {
         match self {
             Self::Interrupted => f.write_str("interrupted"),
             Self::BadLine { line, reason } => write!(f, "line {line}: {reason}"),
-            Self::Refused { range, reason } => write!(f, "{range} refused: {reason}"),
-            Self::InDoubt { range, reason } => write!(f, "{range} sent, but not answered: {reason}"),
-            Self::Unreachable(reason) => write!(f, "the cluster is not reachable any more: {reason}"),
+            Self::Refused { range, reason } => write!(f, "{range} rejected: {reason}"),
+            Self::InDoubt { range, reason } => write!(f, "{range} sent, but the outcome is unknown: {reason}"),
+            Self::Unreachable(reason) => write!(f, "the cluster is no longer reachable: {reason}"),
             Self::ForeignMark { line, lines } => write!(
                 f,
-                "the mark is at line {line}, but the input has only {lines} lines: it is the mark of another file, or \
-                 of this one before it was cut; take another key, or delete that"
+                "the mark is at line {line}, but the input has only {lines} lines: the mark belongs to \
+                 another file, or this file was truncated; use another key, or delete this one"
             ),
             Self::BadFile { more } => write!(
                 f,
-                "nothing was sent, since the file has bad lines{}: correct them and load it again, or load the others with \
-                 --skip-bad",
+                "nothing was loaded, because the file has bad lines{}: fix them and load it again, or use \
+                 --skip-bad to load the other lines",
                 if *more { ", perhaps more than these" } else { "" }
             ),
             Self::Uncertain { range, reason } => write!(
                 f,
-                "{range} applied, but no complete replica says that it has all that they wrote: {reason}. Part of it may be \
-                 lost: read it before you load anything again"
+                "{range} applied, but no complete replica confirmed that it has all of these writes: \
+                 {reason}. Some may be lost: check the data before you load anything again"
             ),
             Self::Input(reason) => write!(f, "the input cannot be read: {reason}"),
         }

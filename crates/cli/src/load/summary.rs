@@ -72,8 +72,8 @@ impl Summary {
             (bad, "bad"),
             (unconfirmed, "not confirmed yet"),
             (retries, "requests repeated"),
-            (doubts_applied, "in doubt and applied, as the mark told"),
-            (doubts_lost, "in doubt and sent again, as the mark told"),
+            (doubts_applied, "in doubt and applied according to the mark"),
+            (doubts_lost, "in doubt and sent again according to the mark"),
         ];
         for (count, what) in extras.into_iter().filter(|(count, _)| **count > 0) {
             write!(text, "; {} {what}", grouped(*count)).expect("a string takes all");

@@ -62,7 +62,7 @@ pub fn judge(result: Result<Answer, Silence>, operations: usize, marked: bool) -
                 Verdict::BadOperation { index, reason }
             }
             (400 | 409 | 413 | 422, Some(_), Some(index)) if marked && index == operations => {
-                Verdict::Halt(format!("the mark is refused: {reason}"))
+                Verdict::Halt(format!("the update of the mark was rejected: {reason}"))
             }
             (400 | 409 | 413 | 422, Some(_), _) => halve(reason, false),
             _ => Verdict::Halt(refusal.to_string()),

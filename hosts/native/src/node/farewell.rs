@@ -29,7 +29,7 @@ impl Farewell<'_> {
     /// stored either, or if it ended otherwise.
     pub async fn say(&self) -> Result<()> {
         let name = self.replica.name();
-        info!(replica = name, "ending: {}", if self.keep { "it freezes" } else { "it leaves" });
+        info!(replica = name, "shutting down: {}", if self.keep { "freezing" } else { "leaving the cluster" });
         let mut parting = std::pin::pin!(async {
             if self.keep { self.replica.suspend_within(LEAVE_PATIENCE).await } else { self.replica.leave().await }
         });
@@ -48,7 +48,7 @@ impl Farewell<'_> {
                     obstacle(&report)
                 );
             } else if let Some(data) = self.data {
-                info!(replica = name, "its state is still on its way into {data}");
+                info!(replica = name, "still saving the state to {data}");
             }
         };
         if !is_done {
@@ -59,13 +59,13 @@ impl Farewell<'_> {
             0 => {
                 // What was written last is with the broker, but not where it was to be kept.
                 if let (Some(_), Some(Err(reason))) = (self.data, &report.stored) {
-                    bail!("{name} has ended, but what was written last could not be stored: {}", reason.0);
+                    bail!("{name} has stopped, but its latest writes could not be saved: {}", reason.0);
                 }
             }
             _ if self.data.is_some() && report.stored_whole => {
-                warn!(replica = name, "it ends with {}", self.given_up(&report));
+                warn!(replica = name, "stopping with {}", self.given_up(&report));
             }
-            _ => bail!("{name} has ended with {}: {}", self.given_up(&report), obstacle(&report)),
+            _ => bail!("{name} has stopped with {}: {}", self.given_up(&report), obstacle(&report)),
         }
         info!(replica = name, "{}", if self.keep { "frozen" } else { "left" });
         Ok(())
@@ -78,14 +78,14 @@ impl Farewell<'_> {
         if let Some(status) = metrics::status_within(self.replica, STATUS_MAX).await {
             report.unsent_writes = status.unsettled as usize;
         }
-        format!("{} is ended by a second signal, with {}", self.replica.name(), self.given_up(&report))
+        format!("{} was stopped by a second signal, with {}", self.replica.name(), self.given_up(&report))
     }
 
     fn given_up(&self, report: &Report) -> String {
         let unsent = format!("{} not sent", counted(report.unsent_writes as u64, "write"));
         match self.data {
-            Some(data) if report.stored_whole => format!("{unsent}; {data} has all that was written"),
-            Some(data) => format!("{unsent}; {data} lacks what came since it was last written"),
+            Some(data) if report.stored_whole => format!("{unsent}; {data} has all writes"),
+            Some(data) => format!("{unsent}; {data} lacks the writes since the last save"),
             None => unsent,
         }
     }
@@ -93,8 +93,8 @@ impl Farewell<'_> {
 
 fn obstacle(report: &Report) -> String {
     match &report.blocked {
-        Some(reason) => format!("the broker takes no messages: {reason}"),
-        None if report.connected => "the broker does not confirm them".to_owned(),
+        Some(reason) => format!("the broker is not accepting messages: {reason}"),
+        None if report.connected => "the broker has not confirmed them".to_owned(),
         None => "the broker cannot be reached".to_owned(),
     }
 }

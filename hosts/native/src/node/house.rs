@@ -52,7 +52,7 @@ impl NodeHouse {
         let replica = self.replica();
         match name {
             Some(name) if name != replica.name() => {
-                Err(Refusal::NoReplica(format!("only {} lives here", replica.name())))
+                Err(Refusal::NoReplica(format!("this node runs only the replica {}", replica.name())))
             }
             _ => Ok(replica),
         }
@@ -62,17 +62,17 @@ impl NodeHouse {
 impl House for NodeHouse {
     async fn invoke(&self, name: Option<&str>, request: Request) -> Result<Response, Refusal> {
         let replica = self.of(name)?;
-        let busy = || Refusal::NoReplica("as many requests are under way as may".to_owned());
+        let busy = || Refusal::NoReplica("too many requests are in flight".to_owned());
         let _permit = self.0.room.try_acquire().map_err(|_| busy())?;
         replica.invoke(request).await.map_err(|error| match error {
-            InvokeError::NotTaken => Refusal::NoReplica("the replica has ended or is ending".to_owned()),
+            InvokeError::NotTaken => Refusal::NoReplica("the replica has stopped or is shutting down".to_owned()),
             InvokeError::InDoubt => Refusal::InDoubt,
         })
     }
 
     async fn watch(&self, name: Option<&str>, request: Request) -> Result<Watched, Refusal> {
         let watched = self.of(name)?.watch_read(request).await;
-        watched.map_err(|_| Refusal::NoReplica("the replica has ended".to_owned()))
+        watched.map_err(|_| Refusal::NoReplica("the replica has stopped".to_owned()))
     }
 
     async fn wake(&self, name: Option<&str>, _: Duration) -> Result<Woken, Refusal> {
@@ -87,12 +87,10 @@ impl House for NodeHouse {
         let reports = [self.replica().report()];
         let [report] = &reports;
         let (code, message) = match &report.phase {
-            Phase::Ended(ended) => ("ended", format!("the replica has ended: {ended}")),
-            _ if !report.connected => {
-                ("not_connected", format!("there is no link to the broker{}", life::reason(report)))
-            }
+            Phase::Ended(ended) => ("ended", format!("the replica has stopped: {ended}")),
+            _ if !report.connected => ("not_connected", format!("not connected to the broker{}", life::reason(report))),
             _ if let Some(blocked) = life::blocked(&reports) => return blocked,
-            _ if !report.complete => ("not_complete", "the replica is still being filled".to_owned()),
+            _ if !report.complete => ("not_complete", "the replica is still bootstrapping".to_owned()),
             Phase::Awake { .. } | Phase::Frozen => return life::unstored(&reports).unwrap_or(Readiness::Ready),
         };
         Readiness::NotReady { code, message }

@@ -30,21 +30,24 @@ use house::NodeHouse;
 use restarts::Restarts;
 
 const AFTER_HELP: &str = "\
-When it is ready it prints a line with its name and URL, or with --json an object; everything else goes to the log, on
-stderr. Ready means that it serves: whether it holds the whole database already, /readyz tells.
+Once it accepts requests, the node prints its name and URL to stdout (as an object with --json). Logs go
+to stderr. The replica may still be bootstrapping at that point; /readyz shows when it has finished.
 
 Paths:
-  /v1/…                  to the replica
-  /replicas/NAME/v1/…    the same, if that is its name
-  POST /v1/wake          {\"seconds\":30} is answered when it has the whole database; it is awake anyway
-  /healthz               200 while the replica lives
-  /readyz                200 while it is complete, linked to the broker and stored (--data), else 503 and the reason
-  /metrics               for Prometheus
+  /v1/…                  the HTTP API
+  /replicas/NAME/v1/…    the HTTP API, if NAME is this replica's name
+  POST /v1/wake          with {\"seconds\":30}: responds once the replica has the whole database
+  /healthz               200 while the replica is running
+  /readyz                200 if the replica is complete, connected to the broker and saved (with --data);
+                         otherwise 503 with the reason
+  /metrics               Prometheus metrics
 
-Ctrl-C or SIGTERM ends it in good order: requests under way are answered, what was written goes to the broker, and the
-replica says farewell, or with --keep freezes, so that it can come back under its name. A broker that is away is waited for
-while writes are to be sent, up to 20 s; the log says how many. Give the process 30 s before it is killed. A second signal
-does not wait, and says what it gives up.
+Shutdown:
+  Ctrl-C or SIGTERM starts a graceful shutdown. The node finishes requests in flight, publishes pending
+  writes and leaves the cluster. With --keep it freezes instead, so that it can resume under the same name.
+  If the broker is unavailable, the node waits up to 20 s to publish pending writes and logs how many
+  remain. Allow 30 s before killing the process. A second signal exits immediately and reports the writes
+  that were not sent.
 
 Examples:
   dayfly node --broker amqp://me:secret@broker.example/ --region eu
@@ -53,23 +56,23 @@ Examples:
   dayfly node --config eu.toml --log-format json --json
 
 Exit codes:
-  0    ended by a signal, in good order: all writes are sent, or stored in --data
-  1    refused by the broker, or --data is in use or cannot be read or written, or the replica trapped more than five
-       times in a minute, or writes were given up that the broker did not take in time
-  2    wrong usage
-  3    the broker cannot be reached
-  6    another replica of the same name took the inbox
-  130  ended by a second signal";
+  0    graceful shutdown: all writes were published, or saved in --data
+  1    the broker rejected the replica; --data is in use, unreadable or unwritable; the replica trapped
+       more than five times in a minute; or pending writes could not be published before the timeout
+  2    usage error
+  3    the broker is unreachable
+  6    another replica with the same name took over the inbox
+  130  stopped by a second signal";
 
-/// Run one replica as a process, over RabbitMQ.
+/// Run one replica as a process, connected to its cluster by RabbitMQ
 ///
-/// It is always awake and serves HTTP. Any number of them make a cluster: those that have one broker and one cluster's
-/// name, wherever they run. Every setting can be a flag, an environment variable, or a line of a file: see `dayfly
-/// config`.
+/// The replica is always awake and serves HTTP. All replicas with the same broker and cluster name
+/// form one cluster, wherever they run. Each setting can be a flag, an environment variable or a
+/// line in the settings file: see `dayfly config`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = AFTER_HELP)]
 pub struct NodeArgs {
-    /// Print what is told when it is ready as JSON
+    /// Print the start-up line as JSON
     #[arg(long)]
     json: bool,
 
@@ -102,7 +105,10 @@ pub fn run(args: &NodeArgs) -> Result<()> {
         let replicas = replicas_in(folder.as_ref()).unwrap_or_default();
         if let (false, Some(one)) = (DirectoryVault::has_parts(folder.as_ref()), replicas.first()) {
             let one = one.display();
-            bail!("{folder} has a folder for each replica, as `dayfly up` keeps them: name one of them, such as {one}");
+            bail!(
+                "{folder} was written by `dayfly up` and has one subdirectory per replica: set --data to one of \
+                 them, such as {one}"
+            );
         }
         vault.try_writing()?;
         options.vault = Some(Arc::new(vault) as Arc<dyn Vault>);
@@ -129,7 +135,7 @@ async fn node(
     let (listener, url) = replica::listen(values).await?;
     let broker = replica::Brokerage::of(values).connect().map_err(|error| replica::broker_failure(&error))?;
     let sender = has_sender.then(|| Sender::start(options.confirm == Confirm::Local));
-    let sender = sender.transpose().context("no threads to be had")?;
+    let sender = sender.transpose().context("cannot start a thread")?;
     let gate = Gate::of(&runtime);
     let start = async |options: ReplicaOptions| {
         let (runtime, broker) = (runtime.clone(), Arc::clone(&broker));
@@ -179,12 +185,12 @@ async fn node(
         }
         replica = tokio::select! {
             started = start(options.clone()) => started?,
-            () = end.first() => bail!("the replica {name} was lost, and a signal came before it had restarted"),
+            () = end.first() => bail!("the replica {name} crashed, and a signal arrived before it had restarted"),
         };
         house.replace(replica.clone());
     }
 
-    let kind = if replica::folder(values).is_some() { "folder" } else { "bucket" };
+    let kind = if replica::folder(values).is_some() { "directory" } else { "bucket" };
     let data = values.text_given(&DATA).map(|data| format!("the {kind} {data}"));
     let farewell = Farewell { replica: &replica, keep: values.switch(&KEEP), data: data.as_deref() };
     let wind_down = async {
@@ -205,11 +211,11 @@ async fn node(
 fn end_failure(name: &str, ended: Ended) -> anyhow::Error {
     match ended {
         Ended::Refused(BrokerError::TakenOver) => Failure::TakenOver(format!(
-            "another replica of the name {name} took the inbox, so this one has ended; give each a name of its own \
-             (--name)"
+            "another replica named {name} took over the inbox, so this one has stopped; use a unique --name \
+             for each replica"
         ))
         .into(),
         Ended::Refused(error) => replica::broker_failure(&error).into(),
-        Ended::Killed | Ended::Left | Ended::Lost(_) => anyhow!("the replica {name} has ended: {ended}"),
+        Ended::Killed | Ended::Left | Ended::Lost(_) => anyhow!("the replica {name} has stopped: {ended}"),
     }
 }

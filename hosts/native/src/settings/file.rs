@@ -15,11 +15,11 @@ pub fn read(path: &Path) -> Result<Entries, SettingError> {
     let unreadable = |reason: String| SettingError(format!("cannot read {}: {reason}", path.display()));
     let length = std::fs::metadata(path).map_err(|error| unreadable(error.to_string()))?.len();
     if length > FILE_BYTES_MAX {
-        return Err(unreadable(format!("it has more than {FILE_BYTES_MAX} bytes")));
+        return Err(unreadable(format!("the file is larger than {FILE_BYTES_MAX} bytes")));
     }
     let bytes = std::fs::read(path).map_err(|error| unreadable(error.to_string()))?;
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
-        return Err(unreadable("it is in UTF-16: save it in UTF-8".to_owned()));
+        return Err(unreadable("the file is UTF-16: save it as UTF-8".to_owned()));
     }
     let text = String::from_utf8(bytes).map_err(|error| unreadable(error.to_string()))?;
     parse(path, &text)
@@ -39,7 +39,7 @@ fn parse(path: &Path, text: &str) -> Result<Entries, SettingError> {
             .ok_or_else(|| wrong(line, &unknown(name)))?;
         let value = as_flag(setting.kind, value.get_ref()).ok_or_else(|| {
             let given = match (setting.kind, value.get_ref()) {
-                (Kind::Number(..), DeValue::Float(_)) => "a fraction: it takes whole numbers",
+                (Kind::Number(..), DeValue::Float(_)) => "a fraction: use a whole number",
                 (_, value) => article(value),
             };
             wrong(line, &format!("{name} {}, not {given}", setting.kind.bound()))
@@ -70,7 +70,7 @@ fn as_flag(kind: Kind, value: &DeValue<'_>) -> Option<String> {
 
 fn article(value: &DeValue<'_>) -> &'static str {
     match value {
-        DeValue::String(_) => "a text in quotes",
+        DeValue::String(_) => "a quoted string",
         DeValue::Integer(_) | DeValue::Float(_) => "a number",
         DeValue::Boolean(_) => "true or false",
         DeValue::Datetime(_) => "a date",
@@ -83,7 +83,7 @@ fn unknown(key: &str) -> String {
     let names: Vec<&str> = table::used_by(NATIVE).flat_map(|setting| setting.names).copied().collect();
     match closest(key, names.iter().copied()) {
         Some(name) => format!("there is no setting `{key}`; did you mean `{name}`?"),
-        None => format!("there is no setting `{key}`; there are {}", names.join(", ")),
+        None => format!("there is no setting `{key}`; the valid settings are {}", names.join(", ")),
     }
 }
 
@@ -116,11 +116,11 @@ mod tests {
             ("region = 3", "d.toml line 1: region must be at most 32 bytes, not a number"),
             (
                 "replicas = 3.0",
-                "d.toml line 1: replicas must be a number from 1 to 10000, not a fraction: it takes whole numbers",
+                "d.toml line 1: replicas must be a number from 1 to 10000, not a fraction: use a whole number",
             ),
-            ("replicas = \"3\"", "d.toml line 1: replicas must be a number from 1 to 10000, not a text in quotes"),
+            ("replicas = \"3\"", "d.toml line 1: replicas must be a number from 1 to 10000, not a quoted string"),
             ("regions = [\"a\", 1]", "d.toml line 1: regions must be names"),
-            ("x = 1", "there are broker"),
+            ("x = 1", "the valid settings are broker"),
             ("region = \"a\"\n\nregion = \"b\"", "d.toml line 3: duplicate key"),
             ("region =", "d.toml line 1: "),
         ] {

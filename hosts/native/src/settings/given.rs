@@ -92,12 +92,12 @@ impl<S: Scope> Args for Given<S> {
         let file = Arg::new(FILE_FLAG)
             .long(FILE_FLAG)
             .value_name("FILE")
-            .help("A TOML file of settings [default: ./dayfly.toml if there is one]")
+            .help("TOML settings file [default: ./dayfly.toml if it exists]")
             .long_help(
-                "A TOML file of settings, each named as its flag is [default: DAYFLY_CONFIG, else ./dayfly.toml if \
-                 there is one]. Each setting may also be an environment variable: DAYFLY_ and the flag's name in capitals, \
-                 with _ for -. Flags count before variables, variables before the file; `dayfly config` shows what \
-                 holds",
+                "TOML settings file, with keys named like the flags [default: DAYFLY_CONFIG, or \
+                 ./dayfly.toml if it exists]. Each setting can also be an environment variable: DAYFLY_ \
+                 followed by the flag's name in upper case, with _ instead of -. Flags override variables, \
+                 and variables override the file. `dayfly config` shows the effective values",
             )
             .help_heading("Settings");
         table::ALL

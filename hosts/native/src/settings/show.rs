@@ -11,24 +11,26 @@ use super::given::{Any, Given};
 use super::masked;
 
 const HELP: &str = "\
-A flag counts before an environment variable, a variable before the file, the file before the default. The file is that
-of --config, else of DAYFLY_CONFIG, else ./dayfly.toml if it exists. It holds one line a setting:
+Flags override environment variables, which override the settings file, which overrides the defaults. The
+file is the one named by --config or else DAYFLY_CONFIG, or ./dayfly.toml if that exists. It has one
+setting per line:
 
   broker = \"amqp://me:secret@broker.example/\"
   region = \"eu\"
   store-mib = 128
   broker-log = true
 
-Passwords and keys are not shown. All flags of `up` and `node` may be given, to see what they would come to.
+Passwords and keys are masked. This command accepts the settings flags of `up` and `node`, so that you can
+preview their effect.
 
 Examples:
   dayfly config
   DAYFLY_REGION=us dayfly config --config us.toml --json
 
-With --json: {\"file\",\"settings\":[{\"key\",\"value\",\"origin\",\"variable\",\"used_by\"},…]}; a value is null if
-there is none.
+With --json, the output is {\"file\",\"settings\":[{\"key\",\"value\",\"origin\",\"variable\",\"used_by\"},…]}.
+value is null if the setting is unset.
 
-Exit codes: 0 done, 2 a setting is wrong";
+Exit codes: 0 success, 2 a setting is invalid";
 
 /// Show every setting, its value, and where it came from
 #[derive(Debug, Args)]

@@ -26,50 +26,56 @@ use plan::Plan;
 
 const AFTER_HELP: &str = "\
 Paths:
-  /v1/…                  to a replica, chosen as by a serverless platform: of those that are awake and answer fewer than
-                         --concurrency, the most recently used; else a frozen one is thawed; else another is started; else
-                         the request waits, and gets 503 no_replica if it waits too long. One that has not the whole
-                         database yet answers only where nobody has it
-  /replicas/NAME/v1/…    to the replica of this name (see `dayfly members`)
-  POST /v1/wake          {\"seconds\":30} keeps one awake for so long: a frozen one, else another that no such wake
-                         holds, else a new one; answered when it has the whole database (for `dayfly keep`)
-  /healthz               200 while a replica lives
-  /readyz                200 while one lives that is complete and linked to the broker, and one is stored (--data), else
-                         503 and the reason
-  /metrics               for Prometheus
+  /v1/…                  the HTTP API. Requests are routed as on a serverless platform: to the most recently
+                         used awake replica with fewer than --concurrency requests in flight. If there is
+                         none, a frozen replica is thawed or a new one is started. Failing that, the request
+                         is queued, and gets 503 no_replica if it waits too long. A bootstrapping replica
+                         serves requests only if no replica has the whole database
+  /replicas/NAME/v1/…    the HTTP API of one replica (`dayfly members` lists the names)
+  POST /v1/wake          with {\"seconds\":30}: keeps a replica awake for that long, and responds once it has
+                         the whole database (used by `dayfly keep`). Prefers a frozen replica, then one that
+                         no other wake request is keeping awake, then a new one
+  /healthz               200 while any replica is running
+  /readyz                200 if a complete replica is connected to the broker and, with --data, a replica
+                         is saved; otherwise 503 with the reason
+  /metrics               Prometheus metrics
 
-With --ephemeral the database outlives its replicas: it lives while one that is complete does, awake or frozen. All
-others may be killed in the same moment. A request under way on a replica that is killed gets 503 no_replica, and
-whether it was applied is not known; any other that gets 503 no_replica was not.
+With --ephemeral, the database survives as long as one complete replica does, awake or frozen, even if all
+others are killed at once. A request in flight on a killed replica gets 503 no_replica, and may or may not
+have been applied. Any other request that gets 503 no_replica was not applied.
 
-With --data the first line comes, and requests are answered, when all that is stored is loaded. Ctrl-C ends it when all
-is stored and sent, however long that takes; on stderr it says what it waits for. A broker that is away is waited for up
-to 20 s. A second Ctrl-C gives all that up.
+With --data, the stored data is loaded before the start-up line is printed and requests are served.
+
+On Ctrl-C, the process exits once all writes are saved and published, and reports on stderr what it is
+waiting for. Saving has no time limit; the wait for an unavailable broker is limited to 20 s. A second
+Ctrl-C exits immediately.
 
 Examples:
-  dayfly up                                             three replicas on 127.0.0.1:8080
-  dayfly up --replicas 8 --regions eu,us --ephemeral    replicas that come and go
-  dayfly up --ephemeral --mean-life 0 --idle 5          none killed at random, idle ones reclaimed soon
-  dayfly up --data state                                what they hold is there again at the next start
-  dayfly up --json --listen 127.0.0.1:0                 for programs: JSON lines, and any free port, which the first
-                                                        line names
+  dayfly up                                             run three replicas on 127.0.0.1:8080
+  dayfly up --replicas 8 --regions eu,us --ephemeral    freeze, kill and replace replicas continually
+  dayfly up --ephemeral --mean-life 0 --idle 5          no random kills; reclaim idle replicas after 5 s
+  dayfly up --data state                                keep the data across restarts
+  dayfly up --json --listen 127.0.0.1:0                 for scripts: print JSON lines and use a free port,
+                                                        which the first line reports
 
 Exit codes:
-  0    ended by a signal: all is stored, if there is --data, and sent
-  1    a replica could not be started, or could not store or send all that it held when it ended
-  2    wrong usage
-  3    the broker cannot be reached
-  130  ended by a second signal, which says what it gave up";
+  0    graceful shutdown: all writes were published and, with --data, saved
+  1    a replica failed to start, or could not save or publish all of its writes at shutdown
+  2    usage error
+  3    the broker is unreachable
+  130  stopped by a second signal; stderr reports what was abandoned";
 
-/// Run a cluster in this process.
+/// Run a local cluster in this process
 ///
-/// Its replicas are instances of one WebAssembly component, joined by an in-process message broker, or by RabbitMQ with
-/// --broker. It is served over HTTP, and a line a second tells how it fares. Ctrl-C ends it in good order, a second one
-/// at once. Every setting can be a flag, an environment variable, or a line of a file: see `dayfly config`.
+/// The replicas are instances of one WebAssembly component, connected by an in-process message
+/// broker, or by RabbitMQ with --broker. The command serves the HTTP API and prints a status line
+/// every second. Ctrl-C starts a graceful shutdown, and a second Ctrl-C exits immediately. Each
+/// setting can be a flag, an environment variable or a line in the settings file: see `dayfly
+/// config`.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = AFTER_HELP)]
 pub struct UpArgs {
-    /// Report as JSON lines
+    /// Print the start-up and status lines as JSON
     #[arg(long)]
     json: bool,
 
@@ -109,7 +115,7 @@ async fn up(
     let server = Server::new(Platforms(Arc::clone(&platform)), replica::strangers(values, &listener)?, gate);
     let connections = Connections::of(values);
     let serving = tokio::spawn(connection::serve(listener, server, connections, None, over));
-    let is_loading = || platform.founding_since().map(|_| format!("{}; {url} answers 503", platform.founding_reason()));
+    let is_loading = || platform.founding_since().map(|_| format!("{}; {url} returns 503", platform.founding_reason()));
     let founded = tokio::select! {
         founded = platform.found() => Some(founded.map_err(replica::start_failure)),
         never = tell_now_and_then(is_loading) => match never {},
@@ -161,24 +167,30 @@ async fn up(
         let _ = serving.await;
         platform.close().await
     };
-    let is_ending = || platform.left_to_do().map(|left| format!("ending: {left}; Ctrl-C again gives that up"));
+    let is_ending = || {
+        platform.left_to_do().map(|left| format!("shutting down: {left}; press Ctrl-C again to exit without waiting"))
+    };
     let failures = tokio::select! {
         failures = wind_down => failures,
         never = tell_now_and_then(is_ending) => match never {},
         // A second signal does not wait for the good order.
         () = end.first() => {
             if let Some(given_up) = platform.given_up().await {
-                eprintln!("dayfly: given up: {given_up}");
+                eprintln!("dayfly: shutdown interrupted: {given_up}");
             }
             std::process::exit(130)
         }
     };
     if outcome? {
         let operations = platform.traffic.operations();
-        let text = format!("dayfly: ended after {operations} operations");
+        let text = format!("dayfly: stopped after {operations} operations");
         Reporter::new(Arc::clone(&platform), json).say(&text, &json!({ "ended": true, "operations": operations }))?;
     }
-    if failures.is_empty() { Ok(()) } else { Err(anyhow!("not all ended well: {}", failures.join("; "))) }
+    if failures.is_empty() {
+        Ok(())
+    } else {
+        Err(anyhow!("some replicas did not shut down cleanly: {}", failures.join("; ")))
+    }
 }
 
 /// Tells whoever waits at the terminal what is being waited for, if that takes longer than usual.

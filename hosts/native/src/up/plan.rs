@@ -46,7 +46,9 @@ impl Plan {
         let max = values.number_given(&MAX_REPLICAS).map(|max| max as usize).filter(|_| ephemeral);
         let replicas_max = match max {
             Some(max) if max < replicas => {
-                return Err(values.reject(&MAX_REPLICAS, &format!("must be at least replicas, {replicas}")).into());
+                return Err(values
+                    .reject(&MAX_REPLICAS, &format!("must be at least the number of replicas, {replicas}"))
+                    .into());
             }
             Some(max) => max,
             None if ephemeral => 2 * replicas,
@@ -58,7 +60,7 @@ impl Plan {
         let lease = if ephemeral {
             let awake_ms = (values.seconds_given(&AWAKE_SECONDS).unwrap_or(EPHEMERAL_AWAKE_S) * 1_000.0) as u64;
             if config.retention_ms <= awake_ms + idle.as_millis() as u64 {
-                let must = "must be longer than awake-seconds and idle together, or the living would be forgotten";
+                let must = "must be longer than awake-seconds plus idle, or live replicas would be considered gone";
                 return Err(values.reject(&RETENTION, must).into());
             }
             Lease::Invoked { awake_ms, quiet_ms: Some(QUIET_MS.min(awake_ms)) }

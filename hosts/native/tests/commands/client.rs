@@ -83,13 +83,13 @@ fn wrong_usage_is_told_before_anything_is_sent() {
     let cluster = Cluster::start();
     let url = cluster.url();
     run(&url, &["update", "gcounter", "n", "increment", "-1"]).failed(2, &["0 to 18446744073709551615"]);
-    run(&url, &["update", "gcounter", "n", "incremnt"]).failed(2, &["no operation `incremnt`"]);
+    run(&url, &["update", "gcounter", "n", "incremnt"]).failed(2, &["unknown operation `incremnt`"]);
     run(&url, &["update", "gcounter", "n"]).failed(2, &["OPERATION"]);
     run(&url, &["get", "gcounter", ""]).failed(2, &["1 to 1,024 bytes"]);
     run(&url, &["get", "gcounter", "n", "--timeout", "0"]).failed(2, &["0.1 to 3600"]);
-    run(&url, &["get", "gcounter", "n", "--after", "a\nb"]).failed(2, &["expected a token"]);
-    run(&url, &["view", "define", "v", "{"]).failed(2, &["no JSON object: EOF"]);
-    run(&url, &["trigger", "define", "t", "[]"]).failed(2, &["no JSON object"]);
+    run(&url, &["get", "gcounter", "n", "--after", "a\nb"]).failed(2, &["expected a session token"]);
+    run(&url, &["view", "define", "v", "{"]).failed(2, &["not a JSON object: EOF"]);
+    run(&url, &["trigger", "define", "t", "[]"]).failed(2, &["not a JSON object"]);
     run(&url, &["trigger", "get", ""]).failed(2, &["1 to 1,024 bytes"]);
     run("ftp://127.0.0.1:1", &["status"]).failed(2, &["http:// or https://"]);
     run("127.0.0.1:8080", &["status"]).failed(2, &["begins with http://"]);
@@ -104,9 +104,9 @@ fn nobody_there_is_told_with_what_to_do() {
     drop(listener);
     for args in [&["status"][..], &["get", "gcounter", "n"], &["update", "gcounter", "n", "increment"], &["load", "-"]]
     {
-        run(&url, args).failed(3, &["nothing listens at http://127.0.0.1:", "dayfly up", "--url"]);
+        run(&url, args).failed(3, &["cannot connect to http://127.0.0.1:", "dayfly up", "--url"]);
     }
-    run("http://no-such-host.invalid", &["status"]).failed(3, &["nothing listens", "lookup"]);
+    run("http://no-such-host.invalid", &["status"]).failed(3, &["cannot connect to", "lookup"]);
 }
 
 #[test]
@@ -115,8 +115,9 @@ fn a_cluster_that_does_not_answer_is_not_waited_for_forever() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     let begun = Instant::now();
-    run(&url, &["get", "gcounter", "n", "--timeout", "0.5"]).failed(3, &["no answer", "within 0.5 s"]);
-    run(&url, &["update", "gcounter", "n", "increment", "--timeout", "0.5"]).failed(5, &["may have been applied"]);
+    run(&url, &["get", "gcounter", "n", "--timeout", "0.5"]).failed(3, &["no response", "timed out after 0.5 s"]);
+    run(&url, &["update", "gcounter", "n", "increment", "--timeout", "0.5"])
+        .failed(5, &["may or may not have been applied"]);
     assert!(begun.elapsed() < Duration::from_secs(10));
 }
 
@@ -126,9 +127,9 @@ fn a_write_without_an_answer_is_in_doubt_and_not_repeated() {
     let url = cluster.url();
     let update = ["update", "gcounter", "n", "increment"];
     cluster.fail([Fault::BreakAfter, Fault::Unconfirmed, Fault::Lost]);
-    run(&url, &update).failed(5, &["may have been applied or not", "the connection broke"]);
+    run(&url, &update).failed(5, &["may or may not have been applied", "the connection was lost"]);
     run(&url, &update).failed(5, &["do not repeat", "unconfirmed"]);
-    run(&url, &update).failed(5, &["may have been applied", "the replica ended"]);
+    run(&url, &update).failed(5, &["may or may not have been applied", "the replica ended"]);
     assert_eq!(cluster.inside().seen.len(), 3);
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(3)));
 }
@@ -216,8 +217,8 @@ fn a_replica_that_is_being_filled_is_told() {
     let cluster = Cluster::start();
     cluster.inside().incomplete = true;
     let url = cluster.url();
-    run(&url, &["status"]).failed(0, &["r1 is still being filled"]);
-    run(&url, &["get", "gcounter", "n"]).failed(4, &["r1 is still being filled", "no_such_key"]);
+    run(&url, &["status"]).failed(0, &["r1 is still bootstrapping"]);
+    run(&url, &["get", "gcounter", "n"]).failed(4, &["r1 is still bootstrapping", "no_such_key"]);
 }
 
 #[test]
@@ -235,9 +236,9 @@ fn what_is_not_dayfly_is_told() {
             write!(stream, "{answer}content-length: 2\r\nconnection: close\r\n\r\nhi").expect("the client reads");
         }
     });
-    run(&url, &["status"]).failed(1, &["no answer of Dayfly's", "302"]);
-    run(&url, &["status"]).failed(1, &["no answer of Dayfly's", "200"]);
-    run(&url, &["status"]).failed(3, &["no answer from"]);
+    run(&url, &["status"]).failed(1, &["not a valid Dayfly response", "302"]);
+    run(&url, &["status"]).failed(1, &["not a valid Dayfly response", "200"]);
+    run(&url, &["status"]).failed(3, &["no response from"]);
 }
 
 #[test]

@@ -36,7 +36,7 @@ impl Up {
             if ran.code == 0 && ran.err.is_empty() {
                 return ran.json()["value"].clone();
             }
-            if ran.code == 4 && !ran.err.contains("still being filled") {
+            if ran.code == 4 && !ran.err.contains("still bootstrapping") {
                 return Value::Null;
             }
             assert!(begun.elapsed() < Duration::from_secs(60), "{ran:?}");
@@ -83,7 +83,7 @@ fn replicas_die_and_the_loader_too_and_every_operation_counts_once() {
     signal(child.id(), "KILL");
     drop(child.wait_with_output().expect("it can be waited for"));
     let ran = end(program(&up.1, &args).spawn().expect("the program can be started"));
-    ran.failed(0, &["mark loaded: lines up to ", "are done, going on behind it"]);
+    ran.failed(0, &["mark loaded: lines up to ", "are done, resuming after them"]);
     assert_eq!(ran.json()["next_line"], json!(OPERATIONS + 1));
     for ((type_name, key), value) in expected {
         assert_eq!(up.value(type_name, &key), json!(value), "{type_name} {key}: {ran:?}");

@@ -136,7 +136,7 @@ fn bad_lines_are_passed_over_if_the_user_says_so() {
     ran.failed(
         1,
         &[
-            "line 2: no JSON object",
+            "line 2: not a JSON object",
             "line 4: a gcounter has no decrement (wrong_operation)",
             "line 7: longer than 1048576 bytes",
             "line 8: recursion limit exceeded",
@@ -154,7 +154,7 @@ fn bad_lines_are_passed_over_if_the_user_says_so() {
 fn a_file_with_bad_lines_is_not_begun_and_once_corrected_every_line_counts_once() {
     let good = increments(1);
     let bad = [
-        ("no JSON", "no JSON object"),
+        ("no JSON", "not a JSON object"),
         ("{\"type\":\"gcounter\",\"key\":\"n\",\"decrement\":1}", "a gcounter has no decrement (wrong_operation)"),
         ("{\"type\":\"unheard\",\"key\":\"n\",\"increment\":1}", "there is no type unheard (unknown_type)"),
         ("{\"type\":\"gcounter\",\"key\":\"n\",\"increment\":-1}", "not a value for increment (bad_value)"),
@@ -177,7 +177,7 @@ fn a_file_with_bad_lines_is_not_begun_and_once_corrected_every_line_counts_once(
             };
             let told: Vec<_> =
                 (0..).zip(&bad).map(|(at, (_, why))| format!("line {}: {why}", 101 * (at + 1))).collect();
-            let told: Vec<&str> = told.iter().map(String::as_str).chain(["nothing was sent"]).collect();
+            let told: Vec<&str> = told.iter().map(String::as_str).chain(["nothing was loaded"]).collect();
             let ran = load(&wrong);
             ran.failed(1, &told);
             assert_eq!((&ran.json()["bad"], &ran.json()["applied"]), (&json!(4), &json!(0)));
@@ -193,7 +193,7 @@ fn a_file_with_nothing_but_bad_lines_is_not_read_to_its_end() {
     let cluster = Cluster::start();
     let file = TemporaryFile::with("all-bad", &"no JSON\n".repeat(1000));
     let ran = run(&cluster.url(), &["load", file.path()]);
-    ran.failed(1, &["line 20: no JSON", "perhaps more than these"]);
+    ran.failed(1, &["line 20: not a JSON", "perhaps more than these"]);
     assert!(!ran.err.contains("line 21:"), "{ran:?}");
 }
 
@@ -206,7 +206,7 @@ fn a_file_is_checked_as_soon_as_the_cluster_can() {
     assert!(cluster.inside().check_faults.is_empty());
     cluster.inside().check_faults.extend([Fault::Nobody; 1000]);
     let ran = run(&cluster.url(), &["load", file.path(), "--retry", "0.5"]);
-    ran.failed(1, &["lines 1 to 30 refused: nobody is awake (no_replica)", "every line before 1 is done"]);
+    ran.failed(1, &["lines 1 to 30 rejected: nobody is awake (no_replica)", "every line before 1 is done"]);
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(30)));
 }
 
@@ -224,15 +224,15 @@ fn a_run_ends_well_only_if_a_complete_replica_has_what_it_wrote() {
 
         cluster.inside().status_faults.extend([Fault::NotYet; 1000]);
         let ran = run_with_input(&cluster.url(), &args, &increments(60));
-        ran.failed(5, &["applied, but no complete replica says that it has all", "(not_yet)", "may be lost"]);
-        assert!(!ran.err.contains("go on with"), "{ran:?}");
+        ran.failed(5, &["applied, but no complete replica confirmed that it has all", "(not_yet)", "may be lost"]);
+        assert!(!ran.err.contains("resume with"), "{ran:?}");
         assert_eq!(ran.json()["complete"], json!(false));
     }
     // Who is still being filled cannot say that.
     let cluster = Cluster::start();
     cluster.inside().incomplete = true;
     let ran = run_with_input(&cluster.url(), &["load", "-", "--retry", "0.3"], &increments(30));
-    ran.failed(5, &["lines 1 to 30 applied", "still being filled"]);
+    ran.failed(5, &["lines 1 to 30 applied", "still bootstrapping"]);
 }
 
 #[test]
@@ -253,20 +253,20 @@ fn files_come_as_other_programs_write_them() {
     let file = TemporaryFile::with("utf-16", "");
     let wide: Vec<u8> = "\u{feff}{}".encode_utf16().flat_map(u16::to_le_bytes).collect();
     std::fs::write(&file.0, wide).expect("it can be written");
-    run(&cluster.url(), &["load", file.path()]).failed(1, &["cannot be read: it is in UTF-16"]);
+    run(&cluster.url(), &["load", file.path()]).failed(1, &["cannot be read: the file is UTF-16"]);
 }
 
 #[test]
 fn a_pipe_ends_at_the_first_bad_line_with_all_before_it_applied() {
     let refused = "{\"type\":\"gcounter\",\"key\":\"n\",\"decrement\":1}\n";
-    for (bad, reason) in [("no JSON\n", "no JSON object"), (refused, "wrong_operation")] {
+    for (bad, reason) in [("no JSON\n", "not a JSON object"), (refused, "wrong_operation")] {
         for before in [0, 1, 10] {
             let cluster = Cluster::start();
             let lines = format!("\n{}\n{bad}{}", increments(before), increments(10));
             let strict = if before == 0 { &["--strict"][..] } else { &[] };
             let ran = run_with_input(&cluster.url(), &[&["load", "-", "--json"], strict].concat(), &lines);
             let line = before + 3;
-            ran.failed(1, &[&format!("line {line}: "), reason, &format!("go on with --from-line {line}")]);
+            ran.failed(1, &[&format!("line {line}: "), reason, &format!("resume with --from-line {line}")]);
             assert_eq!(cluster.value("gcounter", "n"), (before > 0).then(|| json!(before)), "{before} {reason}");
             assert_eq!(ran.json()["next_line"], json!(line), "{before} {reason}");
             assert_eq!(ran.json()["bad"], json!(1));
@@ -325,8 +325,8 @@ fn counters_in_doubt_end_the_run_and_it_says_where_to_go_on() {
             5,
             &[
                 "every line before 11 is done",
-                "lines 11 to 20 may have been applied or not, together",
-                "if they were not, go on with --from-line 11, else with --from-line 21",
+                "lines 11 to 20 may or may not have been applied (all or nothing)",
+                "if they were not applied, resume with --from-line 11, otherwise with --from-line 21",
             ],
         );
         assert_eq!(cluster.value("gcounter", "n"), Some(json!(applied)), "{fault:?}");
@@ -361,11 +361,14 @@ fn trying_again_has_an_end() {
     cluster.fail([Fault::None]);
     cluster.fail([Fault::Nobody; 1000]);
     let ran = run_with_input(&cluster.url(), &["load", "-", "--batch", "10", "--retry", "0.5"], &increments(30));
-    ran.failed(1, &["lines 11 to 20 refused: nobody is awake (no_replica)", "go on with --from-line 11"]);
+    ran.failed(1, &["lines 11 to 20 rejected: nobody is awake (no_replica)", "resume with --from-line 11"]);
     let cluster = Cluster::start();
     cluster.fail([Fault::BreakAfter; 1000]);
     let ran = run_with_input(&cluster.url(), &["load", "-", "--retry", "0.5", "--timeout", "5"], &settings(30));
-    ran.failed(5, &["lines 1 to 30 sent, but not answered", "lines 1 to 30 may have been applied"]);
+    ran.failed(
+        5,
+        &["lines 1 to 30 sent, but the outcome is unknown", "lines 1 to 30 may or may not have been applied"],
+    );
 }
 
 #[test]
@@ -373,7 +376,7 @@ fn a_full_store_ends_the_run() {
     let cluster = Cluster::start();
     cluster.fail([Fault::None, Fault::StoreFull]);
     let ran = run_with_input(&cluster.url(), &["load", "-", "--batch", "10"], &increments(30));
-    ran.failed(1, &["lines 11 to 20 refused: the store is full (store_full)", "go on with --from-line 11"]);
+    ran.failed(1, &["lines 11 to 20 rejected: the store is full (store_full)", "resume with --from-line 11"]);
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(10)));
 }
 
@@ -449,7 +452,7 @@ fn a_second_interruption_does_not_wait() {
     std::thread::sleep(Duration::from_millis(300));
     signal(child.id(), "INT");
     let ran = end(child);
-    ran.failed(130, &["lines 11 to 20 may have been applied or not, together"]);
+    ran.failed(130, &["lines 11 to 20 may or may not have been applied (all or nothing)"]);
     assert_eq!(ran.json()["in_doubt"], json!([[11, 20]]));
     assert!(begun.elapsed() < Duration::from_secs(20));
 }

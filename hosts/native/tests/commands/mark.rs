@@ -92,7 +92,7 @@ fn settling_does_not_use_up_the_time_of_trying_again() {
     assert_eq!(state(&cluster), at(10, 10));
     cluster.fail([Fault::LostBefore; 100]);
     let ran = load(&cluster, &increments(20), &["--retry", "0.5"]);
-    ran.failed(1, &["lines 11 to 20 refused", "not applied, as the mark tells", "go on with the same --mark"]);
+    ran.failed(1, &["lines 11 to 20 rejected", "not applied, according to the mark", "resume with the same --mark"]);
     assert_eq!(state(&cluster), at(10, 10));
 }
 
@@ -128,14 +128,17 @@ fn a_mark_that_cannot_be_read_for_a_while_is_asked_again() {
 fn readings_of_replicas_that_know_too_little_do_not_count() {
     type Spoil = fn(&Cluster);
     let spoils: [(Spoil, &str); 2] = [
-        (|cluster| cluster.inside().incomplete = true, "still being filled"),
-        (|cluster| cluster.inside().data.clear(), "it is at line 0, although it was at 10 before"),
+        (|cluster| cluster.inside().incomplete = true, "still bootstrapping"),
+        (|cluster| cluster.inside().data.clear(), "the mark went back from line 10 to line 0"),
     ];
     for (spoil, part) in spoils {
         let cluster = Cluster::start();
         cluster.fail([Fault::None, Fault::LostBefore]);
         let ran = load_and_act(&cluster, &["--retry", "0.5"], || spoil(&cluster));
-        ran.failed(5, &["lines 11 to 20 sent, but not answered", "the mark does not help", part]);
+        ran.failed(
+            5,
+            &["lines 11 to 20 sent, but the outcome is unknown", "the mark cannot resolve the outcome", part],
+        );
         assert_eq!(cluster.batches().len(), 2, "it is not sent again unseen");
     }
 }
@@ -150,10 +153,10 @@ fn a_mark_that_stays_unread_leaves_the_doubt_and_the_next_run_resolves_it() {
             5,
             &[
                 "the mark cannot be read yet: nobody is awake",
-                "and the mark does not help: nobody is awake (no_replica)",
+                "and the mark cannot resolve the outcome: nobody is awake (no_replica)",
                 "every line before 11 is done",
-                "lines 11 to 20 may have been applied or not, together",
-                "go on with the same --mark",
+                "lines 11 to 20 may or may not have been applied (all or nothing)",
+                "resume with the same --mark",
             ],
         );
         assert!(!ran.err.contains("--from-line"), "{ran:?}");
@@ -180,7 +183,10 @@ fn an_interruption_does_not_wait_for_the_mark() {
     std::thread::sleep(Duration::from_millis(100));
     signal(child.id(), "INT");
     let ran = end(child);
-    ran.failed(130, &["lines 11 to 20 may have been applied or not, together", "go on with the same --mark"]);
+    ran.failed(
+        130,
+        &["lines 11 to 20 may or may not have been applied (all or nothing)", "resume with the same --mark"],
+    );
     assert_eq!(ran.json()["in_doubt"], json!([[11, 20]]));
     run(&cluster.url(), &args).failed(0, &["lines up to 10 are done"]);
     assert_eq!(state(&cluster), at(30, 30));
@@ -194,7 +200,7 @@ fn a_run_goes_on_behind_the_mark() {
     run(&cluster.url(), &[&args[..], &["--to-line", "25"]].concat()).failed(0, &[]);
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(25)));
     let ran = run(&cluster.url(), &args);
-    ran.failed(0, &["mark a/b c: lines up to 25 are done, going on behind it"]);
+    ran.failed(0, &["mark a/b c: lines up to 25 are done, resuming after them"]);
     assert_eq!((&ran.json()["lines"], &ran.json()["next_line"]), (&json!(20), &json!(46)));
     // Nothing is left; nor is there up to an earlier line.
     for more in [&[][..], &["--to-line", "30"]] {
@@ -233,14 +239,15 @@ fn the_mark_of_another_file_is_told() {
     assert_eq!(ran.out, "");
     for value in [json!(2.5), json!(-3), json!("x")] {
         cluster.inside().data.insert(("maxregister".to_owned(), "m".to_owned()), value);
-        load(&cluster, &increments(30), &[]).failed(2, &["--mark m: its value", "no line of a file"]);
+        load(&cluster, &increments(30), &[]).failed(2, &["--mark m: its value", "not a line number"]);
     }
     assert_eq!(cluster.batches().len(), before, "nothing was sent");
     // Something else lifts it while the run lasts.
     let cluster = Cluster::start();
     cluster.fail([Fault::Lost]);
     let foreign = "{\"type\":\"maxregister\",\"key\":\"m\",\"set\":99}\n";
-    load(&cluster, &format!("{foreign}{}", increments(19)), &[]).failed(5, &["at line 99", "something else sets it"]);
+    load(&cluster, &format!("{foreign}{}", increments(19)), &[])
+        .failed(5, &["at line 99", "another client is writing to it"]);
 }
 
 #[test]
@@ -252,7 +259,7 @@ fn bad_lines_do_not_move_the_mark_of_their_batch() {
     // Refused, refused for the next line, and then lost; the batch without them is lost once more.
     cluster.fail([Fault::None, Fault::None, Fault::LostBefore, Fault::Lost]);
     let ran = load(&cluster, &lines, &["--skip-bad"]);
-    ran.failed(1, &["line 4: a gcounter has no decrement", "line 5: no JSON", "line 10: not a value for increment"]);
+    ran.failed(1, &["line 4: a gcounter has no decrement", "line 5: not a JSON", "line 10: not a value for increment"]);
     doubts(&ran, 1, 1);
     assert_eq!((&ran.json()["bad"], &ran.json()["applied"]), (&json!(3), &json!(17)));
     assert_eq!(state(&cluster), at(17, 20));
@@ -268,7 +275,7 @@ fn bad_lines_do_not_move_the_mark_of_their_batch() {
     assert_eq!((marks, state(&cluster)), (vec![false, true, false], at(10, 10)));
     let cluster = Cluster::start();
     let ran = load(&cluster, &lines, &[]);
-    ran.failed(1, &["line 4: ", "every line before 4 is done", "go on with the same --mark"]);
+    ran.failed(1, &["line 4: ", "every line before 4 is done", "resume with the same --mark"]);
     assert_eq!(state(&cluster), at(3, 3));
     let mended = lines.replace(wrong, "\n").replace("no JSON", "").replace(last, "\n");
     load(&cluster, &mended, &[]).failed(0, &["lines up to 3 are done"]);

@@ -202,11 +202,11 @@ fn what_is_no_host_of_dayfly_and_what_is_not_there_are_told_apart() {
     let output = program(&[&format!("{}=1", server.url())]).output().expect("the program runs");
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(errors.contains("answers neither POST /v1/wake nor GET /v1/linger"), "{errors}");
+    assert!(errors.contains("serves neither POST /v1/wake nor GET /v1/linger"), "{errors}");
     let nowhere = server.url();
     drop(server);
     let output = program(&[&format!("{nowhere}=1"), "--for", "1"]).output().expect("the program runs");
     assert_eq!(output.status.code(), Some(3), "{output:?}");
     let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(errors.contains("tried again in") && errors.contains("no answer from"), "{errors}");
+    assert!(errors.contains("retrying in") && errors.contains("no response from"), "{errors}");
 }

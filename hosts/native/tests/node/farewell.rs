@@ -65,7 +65,7 @@ fn writes_that_a_node_gives_up_are_counted_and_it_fails_unless_it_has_stored_the
     line.mend();
     let ended = behind(&line, &cluster, &["--data", data]).end("TERM");
     assert_eq!(ended.code, Some(0), "{}", ended.log);
-    assert!(ended.log.contains("2 writes not sent; the folder"), "{}", ended.log);
+    assert!(ended.log.contains("2 writes not sent; the directory"), "{}", ended.log);
     line.mend();
     let again = node(&cluster, "a", &["--data", data]);
     let value = || again.get(VISITS).json()["value"].clone();
@@ -81,8 +81,8 @@ fn a_second_signal_says_what_it_gives_up() {
     let line = line();
     let process = behind(&line, &cluster, &[]);
     process.signal("TERM");
-    wait_for(|| process.log().contains("ending"), || process.log());
+    wait_for(|| process.log().contains("shutting down"), || process.log());
     let ended = process.end("INT");
     assert_eq!(ended.code, Some(130), "{}", ended.log);
-    assert!(ended.log.contains("ended by a second signal, with 2 writes not sent"), "{}", ended.log);
+    assert!(ended.log.contains("stopped by a second signal, with 2 writes not sent"), "{}", ended.log);
 }

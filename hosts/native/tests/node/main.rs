@@ -107,7 +107,7 @@ fn a_node_whose_name_is_taken_ends_and_says_so() {
     let second = node(&cluster, "a", &[]);
     let ended = first.ended();
     assert_eq!(ended.code, Some(6), "{}", ended.log);
-    assert!(ended.log.contains("another replica of the name a took the inbox"), "{}", ended.log);
+    assert!(ended.log.contains("another replica named a took over the inbox"), "{}", ended.log);
     assert_eq!(second.get("/healthz").status, 200);
 }
 

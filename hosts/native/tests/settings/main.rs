@@ -95,7 +95,7 @@ fn a_mistake_is_told_with_its_place() {
     refused("", &[], &["up", "--retention", "0"], "(from flag --retention)");
     refused("repair-kib = 8", &[], &["up"], "repair-kib must be at least frame-kib");
     refused("[broker]\nurl = \"x\"", &[], &["config"], "dayfly.toml line 1: broker must be amqp://");
-    refused("", &[], &["node"], "no broker: give --broker");
+    refused("", &[], &["node"], "no broker is configured: pass --broker");
     refused("", &[], &["up", "--idle", "3"], "--idle needs --ephemeral");
 }
 
