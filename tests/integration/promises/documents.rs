@@ -1,6 +1,7 @@
 //! Extracts the guarantees from the documents. A sentence or table row names its id in a comment,
 //! as in `Bodies are JSON<!--json-bodies-->.` Adjacent sentences may share an id. Routes, headers,
-//! error codes and WIT items are identified by their names.
+//! error codes and WIT items are identified by their names. A sentence that elaborates on a route,
+//! header or status uses that name as its id, as in `<!--dayfly-after-->`, and shares its proofs.
 
 use std::collections::BTreeSet;
 
@@ -10,13 +11,19 @@ use wit_parser::{Resolve, SourceMap, TypeDefKind};
 use crate::markdown::{Block, blocks, code, only_table, pieces, section, sentences, titles};
 
 /// The head of docs/reference/guarantees.md's table of what a write survives.
-pub const SURVIVES_HEAD: [&str; 3] = ["what happens", "a confirmed write", "proven by"];
+const SURVIVES_HEAD: [&str; 2] = ["event", "outcome for an acknowledged write"];
 
 /// The section that it stands in.
-pub const SURVIVES_TITLE: &str = "What a write survives";
+const SURVIVES_TITLE: &str = "What a write survives";
 
 /// The sections of docs/reference/http-api.md; another one would have to be read as well.
 const HTTP_TITLES: [&str; 6] = ["Keys and types", "Requests", "Headers", "Large values", "Waiting", "Errors"];
+
+/// The last section of that page. It differs from host to host, so no guarantees are extracted from it.
+const HOST_ROUTES_TITLE: &str = "Host routes";
+
+/// The head of that page's table of errors.
+const ERRORS_HEAD: [&str; 3] = ["status", "code", "meaning"];
 
 /// Words that say what a bound counts.
 const UNITS: [&str; 8] = ["bytes", "KiB", "MiB", "deep", "operations", "fields", "writers", "writes"];
@@ -43,22 +50,20 @@ pub fn guarantees(document: &str) -> Result<Vec<Chapter>> {
     promises.dedup();
     let types = blocks(section(document, Some("Types"))?)?;
     let mut concurrent = Vec::new();
-    for row in only_table(&types, &["type", "operations", "of concurrent writes"])? {
+    for row in only_table(&types, &["type", "operations", "concurrent writes"])? {
         concurrent.extend(code(&row[0])?.iter().map(|name| format!("concurrent: {name}")));
     }
     let chapters = vec![
         Chapter { title: "docs/reference/guarantees.md, what a write survives", promises },
-        Chapter {
-            title: "docs/reference/guarantees.md, types: what becomes of concurrent writes",
-            promises: concurrent,
-        },
+        Chapter { title: "docs/reference/guarantees.md, concurrent writes by type", promises: concurrent },
     ];
     checked(chapters)
 }
 
 /// What docs/reference/http-api.md promises.
 pub fn http_api(document: &str) -> Result<Vec<Chapter>> {
-    ensure!(titles(document) == HTTP_TITLES, "the sections are {:?} in place of {HTTP_TITLES:?}", titles(document));
+    let expected = [&HTTP_TITLES[..], &[HOST_ROUTES_TITLE]].concat();
+    ensure!(titles(document) == expected, "expected the sections {expected:?}, found {:?}", titles(document));
     let part = |title| blocks(section(document, title)?).with_context(|| format!("in {title:?}"));
     let [types, requests, headers, large, waiting, errors] = HTTP_TITLES.map(|title| part(Some(title)));
     let [types, requests, headers, large, waiting, errors] = [types?, requests?, headers?, large?, waiting?, errors?];
@@ -67,24 +72,26 @@ pub fn http_api(document: &str) -> Result<Vec<Chapter>> {
     let mut bounds = Vec::new();
     let is_status =
         |text: &str| ["200", "204", "304"].contains(&text) || codes.iter().any(|(status, _)| status == text);
-    for sentence in [&part(None)?, &types, &requests, &headers, &large, &waiting, &errors]
-        .into_iter()
-        .flat_map(|part| statements(part))
-    {
-        let (place, sentence) = identified(&sentence)?;
-        says.push(format!("says: {place}"));
-        bounds.extend(numbers(&sentence, is_status)?.iter().map(|number| format!("bound: {place}: {number}")));
-    }
-    says.dedup();
-    let request_rows = only_table(&requests, &["request", "answer"])?;
+    let request_rows = only_table(&requests, &["request", "response"])?;
     let header_rows = only_table(&headers, &["header", "on", "meaning"])?;
-    let error_rows = only_table(&errors, &["status", "codes"])?;
+    let error_rows = only_table(&errors, &ERRORS_HEAD)?;
     let named = |row: &Vec<String>| Ok::<_, anyhow::Error>((first_code(&row[0])?, row[1..].join(" ")));
     let mut cells: Vec<(String, String)> = request_rows.iter().map(named).collect::<Result<_>>()?;
     cells.iter_mut().for_each(|(name, _)| *name = name.split('?').next().unwrap_or_default().to_owned());
     let header_cells: Vec<(String, String)> = header_rows.iter().map(named).collect::<Result<_>>()?;
     cells.extend(header_cells.into_iter().map(|(name, text)| (header_name(&name), text)));
-    cells.extend(error_rows.iter().map(|row| (row[0].clone(), row[1].clone())));
+    cells.extend(error_rows.iter().map(|row| (row[0].clone(), row[1..].join(" "))));
+    for sentence in [&part(None)?, &types, &requests, &headers, &large, &waiting, &errors]
+        .into_iter()
+        .flat_map(|part| statements(part))
+    {
+        let (place, sentence) = identified(&sentence)?;
+        if !cells.iter().any(|(name, _)| name == place) {
+            says.push(format!("says: {place}"));
+        }
+        bounds.extend(numbers(&sentence, is_status)?.iter().map(|number| format!("bound: {place}: {number}")));
+    }
+    says.dedup();
     for (place, text) in &cells {
         bounds.extend(numbers(text, is_status)?.iter().map(|number| format!("bound: {place}: {number}")));
     }
@@ -152,7 +159,7 @@ fn statements(blocks: &[Block]) -> Vec<String> {
 }
 
 /// Splits a sentence or cell into its id and the remaining text.
-pub fn identified(text: &str) -> Result<(&str, String)> {
+fn identified(text: &str) -> Result<(&str, String)> {
     let parts = text.split_once("<!--").and_then(|(before, rest)| Some((before, rest.split_once("-->")?)));
     let (before, (id, after)) = parts.with_context(|| format!("add an <!--id--> before the end of {text:?}"))?;
     ensure!(!after.contains("<!--"), "more than one id in {text:?}");
@@ -219,7 +226,7 @@ fn request_promises(rows: &[Vec<String>]) -> Result<Vec<String>> {
 /// Codes stand outside of brackets; what is in them explains.
 fn error_codes(blocks: &[Block]) -> Result<Vec<(String, String)>> {
     let mut codes = Vec::new();
-    for row in only_table(blocks, &["status", "codes"])? {
+    for row in only_table(blocks, &ERRORS_HEAD)? {
         ensure!(row[0].len() == 3 && row[0].bytes().all(|byte| byte.is_ascii_digit()), "{:?} is no status", row[0]);
         let is_code = |text: &str| text.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
         let pieces = pieces(&row[1])?.into_iter().filter(|(is_marked, depth, _)| *is_marked && *depth == 0);
@@ -304,10 +311,13 @@ mod tests {
     const HTTP: &str = "# The API\n\nJSON only<!--json-->.\n\n## Keys and types\n\n\
         | type | operations | value | meaning |\n|---|---|---|---|\n| `gset`, `orset` | `{\"add\": [v]}` | x | y |\n\n\
         - `n` is at most 7 bytes<!--size-->. It is nice to have<!--nice-->.\n\n## Requests\n\n\
-        | request | answer |\n|---|---|\n| `GET /v1/keys?prefix=&limit=` | `limit` 1 to 9, else 400 |\n\
+        | request | response |\n|---|---|\n| `GET /v1/keys?prefix=&limit=` | `limit` 1 to 9, else 400 |\n\
         | `POST /v1/x` `[…]`; may be `{\"delete\": true}` | with `prefer: return=minimal` 204 |\n\n\
         ## Headers\n\n| header | on | meaning |\n|---|---|---|\n| `dayfly-x: TOKEN` | all | at most 16 writers |\n\n\
-        ## Large values\n\n## Waiting\n\nSomebody waits for it<!--wait-->. It may take long<!--wait-->.\n\n## Errors\n\n| status | codes |\n|---|---|\n| 400 | `bad` (with `allow`), `worse` with `retry-after: 1` |\n";
+        It has at most 9 bytes<!--dayfly-x-->.\n\n\
+        ## Large values\n\n## Waiting\n\nSomebody waits for it<!--wait-->. It may take long<!--wait-->.\n\n## Errors\n\n\
+        | status | code | meaning |\n|---|---|---|\n| 400 | `bad` (with `allow`), `worse` with `retry-after: 1` | over 2 KiB |\n\n\
+        ## Host routes\n\nThis needs no id.\n";
 
     #[test]
     fn an_api_is_read() {
@@ -326,8 +336,10 @@ mod tests {
             "error: 400 bad",
             "error: 400 worse",
             "bound: size: 7 bytes",
+            "bound: dayfly-x: 9 bytes",
             "bound: GET /v1/keys: 1 to 9",
             "bound: dayfly-x: 16 writers",
+            "bound: 400: 2 KiB",
             "says: json",
             "says: size",
             "says: nice",
@@ -343,7 +355,7 @@ mod tests {
             http_api(&HTTP.replace(from, to))
         };
         assert!(changed("## Headers", "## Heads").is_err(), "another section");
-        assert!(changed("| status | codes |", "| status | code |").is_err(), "another table");
+        assert!(changed("| status | code |", "| status | codes |").is_err(), "another table");
         assert!(changed("`{\"add\": [v]}`", "add").is_err(), "a type without operation");
         assert!(changed("`bad` (with `allow`), `worse` with", "bad with").is_err(), "a status without code");
         assert!(changed("- `n`", "* `n`").is_err(), "another list");
@@ -354,12 +366,12 @@ mod tests {
     #[test]
     fn a_guarantee_is_called_what_the_page_calls_it() {
         let document = "# D\n\n## What a write survives\n\nIt lasts for long<!--lasts-->.\n\n\
-            | what happens | a confirmed write | proven by |\n|---|---|---|\n| `kill` comes<!--kill--> | survives | |\n\n\
-            ## Types\n\n| type | operations | of concurrent writes |\n|---|---|---|\n| `a`, `b` | x | y |\n";
+            | event | outcome for an acknowledged write |\n|---|---|\n| `kill` comes<!--kill--> | survives |\n\n\
+            ## Types\n\n| type | operations | concurrent writes |\n|---|---|---|\n| `a`, `b` | x | y |\n";
         let chapters = guarantees(document).expect("proper");
         assert_eq!(chapters[0].promises, ["survives: kill", "says: lasts"]);
         assert_eq!(chapters[1].promises, ["concurrent: a", "concurrent: b"]);
-        assert!(guarantees(&document.replace(" proven by |", "")).is_err());
+        assert!(guarantees(&document.replace("| event |", "| cause |")).is_err());
     }
 
     #[test]

@@ -1,14 +1,15 @@
-//! Every promise that docs/reference/guarantees.md and wit/ make is proven by a scenario or a named test. The promises are read off the
-//! documents, not listed here: one that is added needs a proof. Scenarios say what they prove in
-//! their field `proves`, `tests/promises.toml` says it of tests.
+//! Checks that a scenario or a named test proves each guarantee in docs/reference/guarantees.md,
+//! docs/reference/http-api.md and wit/. The guarantees are extracted from those files, so adding
+//! one without a proof fails this test. Scenarios list their guarantees in `proves`, and
+//! `tests/promises.toml` lists those of other tests.
 //!
-//! The tables that tell so are written by `DAYFLY_BLESS=1 cargo test --release -p dayfly-tests --test promises`.
+//! Each run writes all guarantees with their proofs to `target/tmp/guarantees.md`.
 
 mod documents;
+mod listing;
 mod markdown;
 mod pages;
 mod proofs;
-mod tables;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,7 +21,6 @@ use crate::documents::Chapter;
 
 const GUARANTEES: &str = "docs/reference/guarantees.md";
 const HTTP_API: &str = "docs/reference/http-api.md";
-const TESTS_README: &str = "tests/README.md";
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -49,10 +49,12 @@ fn chapters() -> Result<Vec<Chapter>> {
 #[test]
 fn every_promise_is_proven() -> Result<()> {
     let (chapters, proofs) = (chapters()?, proofs::read(&root())?);
-    let unproven = tables::unproven(&chapters, &proofs);
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("guarantees.md");
+    fs::write(&path, listing::render(&chapters, &proofs)?).with_context(|| path.display().to_string())?;
+    let unproven = listing::unproven(&chapters, &proofs);
     ensure!(
         unproven.is_empty(),
-        "neither a scenario (by `proves`) nor a test (by tests/promises.toml) proves\n  {}",
+        "these guarantees have no proof; add them to `proves` of a scenario or to tests/promises.toml:\n  {}",
         unproven.join("\n  ")
     );
     Ok(())
@@ -61,21 +63,13 @@ fn every_promise_is_proven() -> Result<()> {
 #[test]
 fn what_is_proven_is_promised() -> Result<()> {
     let (chapters, proofs) = (chapters()?, proofs::read(&root())?);
-    let unpromised = tables::unpromised(&chapters, &proofs);
-    ensure!(unpromised.is_empty(), "no document has the promise\n  {}", unpromised.join("\n  "));
+    let unpromised = listing::unpromised(&chapters, &proofs);
+    ensure!(
+        unpromised.is_empty(),
+        "a scenario or tests/promises.toml names guarantees that no document states:\n  {}",
+        unpromised.join("\n  ")
+    );
     Ok(())
-}
-
-#[test]
-fn the_table_of_promises_is_what_is_proven() -> Result<()> {
-    let (chapters, proofs) = (chapters()?, proofs::read(&root())?);
-    compare(TESTS_README, |text| tables::with_promises(text, &chapters, &proofs))
-}
-
-#[test]
-fn the_guarantees_point_at_their_proofs() -> Result<()> {
-    let proofs = proofs::read(&root())?;
-    compare(GUARANTEES, |text| tables::with_guarantees(text, &proofs))
 }
 
 /// What every scenario holds answers against is what the document says.
@@ -84,21 +78,6 @@ fn codes_of_errors_are_those_of_the_document() -> Result<()> {
     let known = CODES.iter().flat_map(|(status, codes)| codes.iter().map(move |code| (status.to_string(), *code)));
     let known: Vec<(String, String)> = known.map(|(status, code)| (status, code.to_owned())).collect();
     let promised = documents::codes(&document(HTTP_API)?)?;
-    ensure!(known == promised, "{known:?} in place of {promised:?}");
-    Ok(())
-}
-
-/// The document as it must be is the one that is there; or is written, if that is asked for.
-fn compare(path: &str, written: impl Fn(&str) -> Result<String>) -> Result<()> {
-    let text = document(path)?;
-    let expected = written(&text).context(path.to_owned())?;
-    if std::env::var_os("DAYFLY_BLESS").is_some() {
-        // At once, since other tests read it meanwhile.
-        let written = Path::new(env!("CARGO_TARGET_TMPDIR")).join(path.replace('/', "-"));
-        fs::write(&written, expected)?;
-        return Ok(fs::rename(written, root().join(path))?);
-    }
-    let differs = std::iter::zip(text.lines(), expected.lines()).find(|(found, expected)| found != expected);
-    ensure!(text == expected, "{path} does not tell what is proven; bless it: {differs:?}");
+    ensure!(known == promised, "the scenarios accept the error codes {known:?}, but {HTTP_API} lists {promised:?}");
     Ok(())
 }

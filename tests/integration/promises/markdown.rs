@@ -34,12 +34,19 @@ pub fn titles(document: &str) -> Vec<&str> {
     document.lines().filter_map(|line| line.strip_prefix("## ")).collect()
 }
 
-/// The pieces of a section.
+/// Parses a section into blocks. Subheadings and fenced examples state no guarantee and are skipped.
 pub fn blocks(section: &str) -> Result<Vec<Block>> {
     let mut blocks = Vec::new();
     let mut is_open = false;
+    let mut in_example = false;
     for line in section.lines() {
-        let begins = ["#", "```", ">", "* ", "1. ", "<"].iter().any(|mark| line.starts_with(mark));
+        let is_fence = line.starts_with("```");
+        in_example ^= is_fence;
+        if is_fence || in_example || line.starts_with("### ") {
+            is_open = false;
+            continue;
+        }
+        let begins = ["#", ">", "* ", "1. ", "<"].iter().any(|mark| line.starts_with(mark));
         ensure!(!begins, "neither a paragraph, an item nor a table: {line:?}");
         if line.trim().is_empty() {
             is_open = false;
@@ -62,6 +69,7 @@ pub fn blocks(section: &str) -> Result<Vec<Block>> {
             is_open = true;
         }
     }
+    ensure!(!in_example, "a code block is not closed");
     blocks.into_iter().map(|block| if let Block::Table(rows) = block { table(rows) } else { Ok(block) }).collect()
 }
 
@@ -176,10 +184,16 @@ mod tests {
     }
 
     #[test]
+    fn subheadings_and_examples_are_skipped() {
+        let text = "one\n### Heading\ntwo\n```\n| code\n```\nthree\n";
+        assert_eq!(blocks(text).expect("valid"), ["one", "two", "three"].map(|text| Block::Text(text.to_owned())));
+    }
+
+    #[test]
     fn what_is_not_understood_is_an_error() {
         for text in [
-            "### heading",
-            "```\ncode\n```",
+            "# heading",
+            "```\ncode",
             "> quote",
             "| a | b |\n| 1 | 2 |\n| 3 | 4 |",
             "| a | b |\n|---|---|\n| 1 |",
