@@ -9,13 +9,13 @@ CONTEXT_OF_AN_EMPTY_READ = "01-01-"
 
 # Documented refusals of requests that fit the schema: by status, a pattern of their message.
 EXPECTED = {
-    400: r"(limit\)|(fields|after) and top) exclude each other|after takes the next"
-    r"|a key takes 1 to 1024 bytes, not \d{4}"
-    r"|a bcounter is deleted whole|until of this view takes|has no bound to reach|until of an? \w+ takes"
-    r"|a trigger cannot decrement a bcounter|a definition takes at most|the URL (must|has)"
-    r"|a call cannot have the header|takes a text in printable ASCII",
-    422: r"expires_at is over|a field's name takes 1 to 1024 bytes, not \d{4}",
-    503: r"the value has not reached until",
+    400: r"use only one of `count`|`(fields|after)` and `top` cannot be used together|`after` must be the"
+    r"|a key must be 1 to 1024 bytes, not \d{4}"
+    r"|a bcounter can only be deleted entirely|for (this view|a \w+), `until` must be|does not support `until`"
+    r"|a trigger cannot decrement a bcounter|a definition must be at most|the URL (must|has)"
+    r"|a call cannot set the header|must be a string of printable ASCII",
+    422: r"expires_at is over|a field name must be 1 to 1024 bytes, not \d{4}",
+    503: r"the value has not reached `until`",
 }
 
 

@@ -177,7 +177,7 @@ enum Task {
     /// prints the report. Builds the packages that it needs and starts a private RabbitMQ. Exits
     /// with 1 if it finds lost data, wrong values or growth. tests/README.md lists the checks.
     Soak(soak::Choice),
-    /// Run the experiments in docs/experiments.md and regenerate their tables. Ctrl-C stops the
+    /// Run the experiments in crates/experiments/results.md and regenerate their tables. Ctrl-C stops the
     /// current run.
     ///
     /// Reports are kept. An experiment is skipped if it already has a report for the current

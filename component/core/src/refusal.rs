@@ -204,7 +204,7 @@ impl Refusal {
             Self::Overflow => "the operation would overflow the counter, so it was not applied".into(),
             Self::AlreadySet(value) => {
                 format!(
-                    "the ivar already has the value {}; it cannot be set again until the key is deleted",
+                    "the ivar cannot be set again until it is deleted: it has the value {} already",
                     excerpt(value)
                 )
             }

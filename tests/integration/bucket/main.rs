@@ -122,11 +122,11 @@ fn a_store_that_hangs_hides_unstored_writes_and_catches_up() -> Result<()> {
     expect_visits(&cluster, 1)?;
     let began = Instant::now();
     thread::scope(|scope| {
-        let newcomer = scope.spawn(|| refuses(&mut program(garage)?, 1, "does not answer in time"));
-        let writer = scope.spawn(|| expect(&increment(cluster.url())?, 503, "the write is not stored"));
+        let newcomer = scope.spawn(|| refuses(&mut program(garage)?, 1, "did not respond in time"));
+        let writer = scope.spawn(|| expect(&increment(cluster.url())?, 503, "the write could not be saved"));
         await_that("the write is applied", || Ok(root(&cluster)? != stored_root))?;
         ensure!(!writer.is_finished(), "the status waited for the store");
-        expect(&Client::new(cluster.url())?.get(VISITS)?, 503, "writes that are not stored")?;
+        expect(&Client::new(cluster.url())?.get(VISITS)?, 503, "writes that could not be saved")?;
         [newcomer, writer].into_iter().try_for_each(|it| it.join().expect("it does not panic"))
     })?;
     ensure!(began.elapsed() < Duration::from_secs(30), "they waited for {:?}", began.elapsed());
@@ -187,7 +187,7 @@ fn a_bucket_that_cannot_be_used_is_named_with_the_reason() -> Result<()> {
         ("DAYFLY_DATA", "s3://missing/x", 1, "s3://missing/x/local cannot be listed: NoSuchBucket"),
         ("DAYFLY_DATA", "s4://state", 2, "s3://BUCKET/PREFIX"),
         ("DAYFLY_DATA", "s3:///x", 2, "s3://BUCKET/PREFIX"),
-        ("AWS_SECRET_ACCESS_KEY", "wrong", 1, "check the keys"),
+        ("AWS_SECRET_ACCESS_KEY", "wrong", 1, "check the credentials"),
         ("AWS_SESSION_TOKEN", "two\nlines", 1, "line break"),
         ("AWS_REGION", "elsewhere", 1, "AWS_REGION must be the bucket's"),
         ("AWS_ENDPOINT_URL_S3", "127.0.0.1", 2, "AWS_ENDPOINT_URL_S3 must be http"),

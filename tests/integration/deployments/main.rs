@@ -212,9 +212,9 @@ fn the_report_is_written_as_junit_xml_too() -> Result<()> {
 #[test]
 fn nobody_there_is_no_failure_of_a_scenario() -> Result<()> {
     for (url, arguments, code, said) in [
-        ("http://127.0.0.1:1", &[][..], 3, "nothing listens"),
-        ("http://127.0.0.1:1", &["--wake", "http://127.0.0.1:1"], 3, "no answer from http://127.0.0.1:1"),
-        ("http://127.0.0.1:1", &["--filter", "no such scenario"], 2, "no scenario has such a name"),
+        ("http://127.0.0.1:1", &[][..], 3, "cannot connect to"),
+        ("http://127.0.0.1:1", &["--wake", "http://127.0.0.1:1"], 3, "no response from http://127.0.0.1:1"),
+        ("http://127.0.0.1:1", &["--filter", "no such scenario"], 2, "no scenario name matches"),
         ("127.0.0.1", &[], 2, "expected"),
     ] {
         let output = conformance(url, arguments)?;

@@ -137,7 +137,7 @@ fn is_signed(seen: &Seen) -> Result<bool> {
 
 fn a_call_is_given_up(url: &str, hook: &Hook) -> Result<()> {
     define(url, "never", "call", json!({"url": format!("{}/never", hook.url())}))?;
-    failed(url, "never", "no answer within 10 s")
+    failed(url, "never", "no response within 10 s")
 }
 
 /// Nobody asks anything after the bound is reached, so only the call keeps the host awake.
@@ -180,7 +180,7 @@ fn on_a_local_cluster_whose_log_shows_no_secret_of_a_call() -> Result<()> {
     ensure!(foreign.status == 403, "{foreign:?}");
     cluster.end()?;
     let log = fs::read_to_string(log)?;
-    ensure!(log.contains("call of a trigger"), "{log}");
+    ensure!(log.contains("trigger call"), "{log}");
     for secret in ["a=b", "/moved", "x-key", "2015-03-31", KEYS[1].1, KEYS[2].1] {
         ensure!(!log.contains(secret), "the log shows {secret}");
     }
@@ -213,7 +213,7 @@ fn an_invocation_without_credentials_fails_and_says_so() -> Result<()> {
     for url in [cluster.url(), application.url()] {
         define(url, "function", "invoke", json!({"function": FUNCTION, "endpoint": hook.url()}))?;
         reach_the_bound(url)?;
-        failed(url, "function", "there are no AWS credentials")?;
+        failed(url, "function", "no AWS credentials found")?;
     }
     ensure!(hook.seen("/").is_empty());
     Ok(())

@@ -95,7 +95,7 @@ fn keys_are_introduced_and_rotated_without_a_stop() -> Result<()> {
     ensure!(shows_name(&log_of(&cluster)?), "what was written without a key stays until the broker drops it");
     let stranger = format!("node --listen 127.0.0.1:0 --broker {} --cluster {cluster} --log-mib 16", broker_url()?);
     let said = refusal(&format!("{stranger} --cluster-keys {NEW}x"))?;
-    ensure!(said.contains("the broker's log is sealed with a key"), "{said}");
+    ensure!(said.contains("the broker log is encrypted with a key"), "{said}");
     let last = node(&cluster, "last", NEW, &logged)?;
     expect(last.url(), READ, &[], 200, &format!(r#""value":{writes}}}"#)).map(drop)
 }
@@ -151,7 +151,7 @@ fn a_store_of_spin_is_sealed_again_and_refused_without_its_key() -> Result<()> {
     sealing.kill()?;
     let lacking = start(OLD)?;
     for request in [READ, WRITE] {
-        expect(lacking.url(), request, &[], 503, "not among the cluster-keys")?;
+        expect(lacking.url(), request, &[], 503, "not in cluster-keys")?;
     }
     lacking.kill()?;
     expect(start(NEW)?.url(), READ, &[], 200, r#""value":2}"#).map(drop)

@@ -73,7 +73,7 @@ fn only_valid_tokens_pass(url: &str, keys: &Keys) -> Result<()> {
         ensure!(expect(url, request, &[], 401, "no_token")?.header("www-authenticate") == Some("Bearer"));
     }
     for (token, fault) in [
-        ("Bearer abc".to_owned(), "no JSON Web Token"),
+        ("Bearer abc".to_owned(), "not a JSON Web Token"),
         (bearer(&printed("token key")?, "--may all")?, "kid"),
         (bearer(&format!("{}x", keys.secret), "--may all")?, "signature"),
         (bearer(&keys.secret, "--may all --audience elsewhere")?, "aud"),
@@ -102,7 +102,7 @@ fn rights_are_limited(url: &str, keys: &Keys) -> Result<()> {
         expect(url, request, &[anna], 403, "lacks the right")?;
     }
     expect(url, READ, &[anna, EVENTS], 403, "lacks the right watch")?;
-    expect(url, WRITE, &[anna, ("origin", "http://localhost:2")], 403, "not for pages of")?;
+    expect(url, WRITE, &[anna, ("origin", "http://localhost:2")], 403, "does not allow requests from the origin")?;
     expect(url, WRITE, &[anna, ("origin", "http://localhost:1")], 200, r#""value":1}"#)?;
     expect(url, "GET /v1/data?prefix=anna-&type=gcounter", &[anna], 200, "values")?;
     let blind = bearer(&keys.secret, "--may write,delete")?;
@@ -222,11 +222,11 @@ fn every_command_takes_a_token() -> Result<()> {
         commands.chain([format!("conformance --filter counter --url {url}"), format!("keep {url}=1 --for 3s")])
     {
         let said = refusal(&command)?;
-        ensure!(said.contains("send a token"), "{command}: {said}");
+        ensure!(said.contains("an access token is required"), "{command}: {said}");
         printed(&format!("{command} --token {all}"))?;
     }
     let explained = printed(&format!("token explain {all} --token-keys {}", keys.setting))?;
     ensure!(explained.contains("read, write, delete, watch, admin") && explained.contains("right"), "{explained}");
-    ensure!(refusal(&format!("token explain {all} --token-keys {}x", keys.secret))?.contains("signature is wrong"));
+    ensure!(refusal(&format!("token explain {all} --token-keys {}x", keys.secret))?.contains("signature is invalid"));
     Ok(())
 }

@@ -275,7 +275,7 @@ fn neighbours_out_of_bounds_are_refused_and_change_nothing() {
         (&many, 100, "at most 64, not 65"),
         (&["Upper".to_owned()], 100, "\"Upper\""),
         (&[own], 100, "the replica itself"),
-        (&["a".to_owned(), "b".to_owned(), "a".to_owned()], 100, "\"a\" stands again at place 2"),
+        (&["a".to_owned(), "b".to_owned(), "a".to_owned()], 100, "\"a\" is repeated at position 2"),
         (&["a".to_owned()], 9, "10 to 60000, not 9"),
         (&["a".to_owned()], 60_001, "not 60001"),
     ];

@@ -26,7 +26,7 @@ pub fn refuse_any(request: &Request) -> Result<(), Refusal> {
     if request.body.is_empty() {
         return Ok(());
     }
-    Err(Refusal::BadRequest(format!("a {} request must not have a body; send operations with POST", request.method)))
+    Err(Refusal::BadRequest(format!("a {} takes no body; send operations with POST", request.method)))
 }
 
 /// The operation in the body of a request for one key.
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn what_is_json_and_cannot_be_kept_is_named_with_its_reason() {
         for (value, reason) in [
-            (r#""Great tune \ud83c""#, r#"the string "Great tune \ud83c" contains half of a surrogate pair"#),
+            (r#""Great tune \ud83c""#, r#"the text "Great tune \ud83c" holds half of a surrogate pair"#),
             (r#""Great tune \ud83c!""#, r"\ud83c"),
             (r#""\uD83C\n""#, r"\uD83C"),
             (r#""\ud83c\ud83c\udfb5""#, r"\ud83c"),

@@ -40,7 +40,7 @@ impl Lasting {
         match self {
             Self::For(ms) => Ok(Self::Until(now.plus_ms(ms))),
             Self::Until(at) if at <= now => Err(Refusal::BadValue(format!(
-                "expires_at is in the past: it is in milliseconds since 1970, and the current time is {}",
+                "expires_at is over: it takes milliseconds since 1970, and the current time is {}",
                 now.0
             ))),
             Self::Until(at) if at.0 >= TIME_END => Err(Refusal::BadValue("expires_at is too far in the future".into())),

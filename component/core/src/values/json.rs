@@ -178,7 +178,7 @@ pub fn unescaped(json: &str) -> Result<Cow<'_, str>, Refusal> {
     // By the grammar, `\u` may stand before any four digits.
     serde_json::from_str(json).map(Cow::Owned).map_err(|_| {
         Refusal::BadJson(format!(
-            "the string {} contains half of a surrogate pair, perhaps from truncating an emoji; \
+            "the text {} holds half of a surrogate pair, perhaps from truncating an emoji; \
                 truncate strings at character boundaries",
             excerpt(json)
         ))

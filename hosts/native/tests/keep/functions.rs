@@ -136,8 +136,8 @@ fn what_will_never_work_ends_it_with_what_to_do() {
     // Nothing is sent to AWS without credentials.
     let (code, errors) = refused(&[&format!("{F}=1")], &[]);
     assert_eq!(code, Some(1), "{errors}");
-    assert!(errors.contains("no AWS credentials: set AWS_ACCESS_KEY_ID"), "{errors}");
-    assert!(errors.contains("credential_process are not asked"), "{errors}");
+    assert!(errors.contains("no AWS credentials found: set AWS_ACCESS_KEY_ID"), "{errors}");
+    assert!(errors.contains("credential_process are not supported directly"), "{errors}");
     let (code, errors) = refused(&["lambda:f=1"], &KEYS);
     assert_eq!(code, Some(2), "{errors}");
     assert!(errors.contains("the region is missing"), "{errors}");

@@ -28,6 +28,6 @@ fn whose_clock_is_off_is_named_in_the_log_and_counted_in_the_metrics() {
     assert!(told("the clock of b is 20.0 s ahead") + told("the clock of b is 19.") == 1, "{}", a.log());
     assert_eq!(off(), Some(1.0));
     assert_eq!(b.end("TERM").code, Some(0));
-    wait_for(|| told("the clock of b is not off any more") == 1, || a.log());
+    wait_for(|| told("the clock of b is back in sync") == 1, || a.log());
     assert_eq!(off(), Some(0.0));
 }

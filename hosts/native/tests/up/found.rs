@@ -259,7 +259,7 @@ fn a_second_signal_says_what_it_gives_up() {
     cluster.await_said("to save state");
     cluster.signal("INT");
     assert_eq!(cluster.ended().code(), Some(130));
-    let said = cluster.await_said("given up");
+    let said = cluster.await_said("shutdown interrupted");
     assert!(said.contains("not saved"), "{said}");
 }
 
@@ -272,7 +272,7 @@ fn state_that_could_not_be_stored_shows_in_the_exit_code() {
     fs::remove_dir_all(folder.0.path().join("local-2")).expect("it is there");
     cluster.signal("INT");
     assert_eq!(cluster.ended().code(), Some(1), "{}", cluster.said());
-    let said = cluster.await_said("not all ended well");
+    let said = cluster.await_said("some replicas did not shut down cleanly");
     assert!(said.contains("local-2") && !said.contains("local-1 "), "{said}");
 }
 

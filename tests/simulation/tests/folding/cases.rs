@@ -358,7 +358,7 @@ fn tokens_may_name_folded_writers() {
         assert_eq!(world.send(b, read_request("n", COUNTER), ("dayfly-after", &outdated)).status, 200);
         world.count(b, 16);
         let refused = world.write(b, Deed::Delete, ("dayfly-observed", &outdated));
-        assert!(refused.status == 400 && String::from_utf8_lossy(&refused.body).contains("read again"));
+        assert!(refused.status == 400 && String::from_utf8_lossy(&refused.body).contains("read the key again"));
         world.assert_count(31);
         for _ in 0..2 {
             assert!(world.write(b, Deed::Delete, ("dayfly-observed", &read)).status < 300);
