@@ -1,6 +1,7 @@
-//! The commands of the program `dayfly` that only ask a cluster over HTTP, wherever it runs.
+//! The subcommands of the `dayfly` binary that access a cluster only over HTTP.
 //!
-//! Each is a struct of arguments and a function. The program's other commands share [`Failure`] and the ways to print.
+//! Each command consists of an argument struct and a function that runs it. The binary's other
+//! commands also use [`Failure`] and the output helpers.
 
 mod client;
 mod conformance;

@@ -1,4 +1,4 @@
-//! What replicas on AWS Lambda cost: its prices, and what it bills. The keeper reckons with it, and so do experiments.
+//! Estimates the cost of running replicas on AWS Lambda. Used by the keeper and by experiments.
 
 mod bill;
 mod price;

@@ -1,4 +1,5 @@
-//! What is told on stderr while something long goes on: a bar on a terminal, else a line every few seconds, or nothing.
+//! Progress output on stderr for long-running commands: a bar on a terminal, and otherwise a line
+//! every few seconds.
 
 use std::io::{self, IsTerminal};
 use std::sync::{Mutex, PoisonError};
@@ -8,18 +9,19 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
 const LINE_EVERY: Duration = Duration::from_secs(5);
 
-/// The progress of a run, of an experiment or of another command.
+/// A progress indicator for a long-running command, such as a load or an experiment.
 pub struct Progress(Shown);
 
 enum Shown {
     Bar(ProgressBar),
-    /// With the time of the last line.
+    /// Periodic lines, for when stderr is not a terminal. Holds the time of the last line.
     Lines(Mutex<Instant>),
     Nothing,
 }
 
 impl Progress {
-    /// Begins now. The template is that of the bar, as `indicatif` reads it; the length may not be known.
+    /// Starts showing progress, unless `quiet` is set. `template` is an `indicatif` template, and
+    /// `length` is the total amount of work, if known.
     pub fn begin(quiet: bool, length: Option<u64>, template: &str) -> Self {
         if quiet {
             return Self(Shown::Nothing);
@@ -33,7 +35,7 @@ impl Progress {
         Self(Shown::Bar(bar))
     }
 
-    /// Tells how far the run has come.
+    /// Updates the position and message. `message` is called only if it will be displayed.
     pub fn update(&self, position: u64, message: impl FnOnce() -> String) {
         match &self.0 {
             Shown::Bar(bar) => {
@@ -51,7 +53,7 @@ impl Progress {
         }
     }
 
-    /// Prints a line for people that is not to be missed, also where nothing else is told.
+    /// Prints a message to stderr without corrupting the bar, even in quiet mode.
     pub fn say(&self, line: &str) {
         match &self.0 {
             Shown::Bar(bar) => bar.suspend(|| eprintln!("dayfly: {line}")),
@@ -59,7 +61,7 @@ impl Progress {
         }
     }
 
-    /// Takes the bar away.
+    /// Removes the progress bar from the terminal.
     pub fn end(&self) {
         if let Shown::Bar(bar) = &self.0 {
             bar.finish_and_clear();

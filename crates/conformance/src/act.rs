@@ -1,94 +1,97 @@
-//! What the platform and the network do in a scenario. `scenarios/README.md` explains each to those who write them.
+//! Scenario steps that control the replicas, the network and the broker. `scenarios/README.md`
+//! documents their syntax.
 
 use anyhow::{Result, ensure};
 use serde::Deserialize;
 
 use crate::text::Text;
 
-/// What the platform or the network does.
+/// A scenario step that changes the test environment, as opposed to checking a result.
 #[derive(Clone, Debug)]
 pub enum Act {
     /// Starts a replica.
     Start(Box<Start>),
-    /// Ends an awake period.
+    /// Freezes a replica, ending its awake period.
     Freeze(Freeze),
-    /// Begins an awake period.
+    /// Thaws a frozen replica, starting a new awake period.
     Thaw(Thaw),
     /// Kills a replica without notice.
     Kill(Kill),
-    /// Lets a replica say farewell, and ends it.
+    /// Shuts a replica down gracefully, so that it leaves the cluster.
     Leave(Leave),
-    /// Lets time pass.
+    /// Advances time by a given duration.
     Advance(Advance),
-    /// Lets time pass until so many frames have reached a replica.
+    /// Advances time until a replica has received a given number of frames.
     Deliver(Deliver),
-    /// Cuts the cluster in groups that do not hear each other.
+    /// Partitions the cluster into groups that cannot reach each other.
     Partition(Partition),
-    /// Ends partitions and faults.
+    /// Removes all network partitions and delivery faults.
     Heal(Heal),
-    /// What becomes of the next deliveries.
+    /// Drops, duplicates or delays the next frame deliveries.
     Fault(Fault),
-    /// Turns the order of what is under way to a replica round.
+    /// Reverses the order of the frames in flight to a replica.
     Reorder(Reorder),
-    /// How the broker treats publishers.
+    /// Changes whether the broker accepts and confirms published frames.
     Broker(Broker),
-    /// Hands bytes to a replica as a frame.
+    /// Delivers raw bytes or an earlier frame directly to a replica.
     Inject(Inject),
-    /// Hands every truncation and every single-bit change of a frame to a replica.
+    /// Delivers every truncation and every single-bit corruption of a frame to a replica.
     Mangle(Mangle),
-    /// Stores what changed since the last save into the same store.
+    /// Saves a replica's changes since its last save to a named checkpoint store.
     Save(Save),
-    /// Breaks a stored part.
+    /// Corrupts one part of a saved checkpoint.
     Spoil(Spoil),
     /// Sets a replica's clock forward or back.
     Clock(Clock),
     /// Deletes a replica's inbox at the broker.
     Unbind(Unbind),
-    /// Sets the counters of `Traffic` to zero.
+    /// Resets the frame and byte counters that `traffic` steps check.
     Mark(Mark),
 }
 
-/// See [`Act::Start`].
+/// Parameters of a `start` step, which starts a replica.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Start {
-    /// The label that later steps call it by, and its name if nothing else is said.
+    /// The label by which later steps refer to the replica. It is also the default replica name.
     #[serde(rename = "start")]
     pub label: String,
-    /// Its name, where that is not the label.
+    /// The replica's name, if it differs from the label.
     pub name: Option<Text>,
-    /// Lets it make its own name.
+    /// Whether the replica generates its name instead of being given one.
     #[serde(default)]
     pub unnamed: bool,
-    /// Its cluster, if not the usual one.
+    /// The cluster to join, or `None` for the default cluster.
     pub cluster: Option<String>,
-    /// Its region.
+    /// The region that the replica runs in.
     #[serde(default)]
     pub region: String,
-    /// Its zone.
+    /// The availability zone that the replica runs in.
     #[serde(default)]
     pub zone: String,
-    /// Whether it is the founder, who asks nobody; if absent, the first of its cluster is.
+    /// Whether the replica founds the cluster instead of bootstrapping from peers. By default, the
+    /// first replica of each cluster does.
     pub founder: Option<bool>,
-    /// By how much its clock is ahead of the true time, in milliseconds.
+    /// Offset of the replica's clock from the true time, in milliseconds. Positive means ahead.
     #[serde(default)]
     pub clock_ms: i64,
-    /// How long it says that it is awake; if absent, an hour, and prolonged as long as it is awake.
+    /// Length of the awake period, in milliseconds. The default is one hour, renewed until the
+    /// replica is frozen.
     pub lease_ms: Option<u64>,
-    /// The store whose parts it loads before it wakes.
+    /// Name of a checkpoint store to load before the replica wakes.
     pub load: Option<String>,
-    /// How many of them it must refuse.
+    /// Expected number of checkpoint parts that fail to load.
     #[serde(default)]
     pub load_errors: usize,
-    /// Settings.
+    /// Overrides of the scenario's replica settings.
     #[serde(default)]
     pub config: Settings,
-    /// The field for which the start must be refused.
+    /// If set, the start must fail because this configuration field is invalid.
     pub refused: Option<String>,
 }
 
 impl Start {
-    /// Whether nothing is said of the replica but its label.
+    /// Returns whether the step sets only a label and leaves all options at their defaults.
     pub fn is_plain(&self) -> bool {
         self.name.is_none()
             && !self.unnamed
@@ -104,7 +107,7 @@ impl Start {
     }
 }
 
-/// Settings of a replica; what is absent has the usual value of `wit/lifecycle.wit`.
+/// Replica settings in a scenario. Unset fields take the defaults from `wit/lifecycle.wit`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[allow(missing_docs, reason = "each is a field of `config` in wit/lifecycle.wit, except the last, which is explained")]
@@ -118,129 +121,130 @@ pub struct Settings {
     pub repair_bytes: Option<u32>,
     pub bootstrap_ms: Option<u32>,
     pub store_bytes: Option<u64>,
-    /// See `wit/lifecycle.wit`.
+    /// Number of awake replicas above which deltas go through the combiner.
     pub combine_above: Option<u32>,
-    /// See `wit/lifecycle.wit`.
+    /// How long the combiner collects deltas before it broadcasts them, in milliseconds.
     pub combine_ms: Option<u32>,
-    /// See `wit/lifecycle.wit`.
+    /// Size limit of the broker log, in bytes.
     pub log_bytes: Option<u64>,
-    /// How many bytes its inbox holds before the broker drops the oldest frames; 16 MiB if absent.
+    /// Capacity of the inbox in bytes, beyond which the broker drops the oldest frames. Defaults to
+    /// 16 MiB.
     pub inbox_bytes: Option<usize>,
 }
 
-/// See [`Act::Freeze`].
+/// Parameters of a `freeze` step, which ends a replica's awake period.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Freeze {
-    /// The replica.
+    /// Label of the replica to freeze.
     #[serde(rename = "freeze")]
     pub label: String,
-    /// Without `suspend`, and without the outcome of what it has published.
+    /// Whether to freeze without calling `suspend` or delivering pending publish confirms.
     #[serde(default)]
     pub abruptly: bool,
 }
 
-/// See [`Act::Thaw`].
+/// Parameters of a `thaw` step, which wakes a frozen replica.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Thaw {
-    /// The replica.
+    /// Label of the replica to thaw.
     #[serde(rename = "thaw")]
     pub label: String,
-    /// How long it says that it is awake; if absent, as at its start.
+    /// Length of the new awake period, in milliseconds. Defaults to that of the `start` step.
     pub lease_ms: Option<u64>,
-    /// Whether it must start anew.
+    /// Whether the replica is expected to discard its state and bootstrap again.
     #[serde(default)]
     pub anew: bool,
-    /// The store whose parts it loads if it starts anew.
+    /// Name of a checkpoint store to load if the replica bootstraps again.
     pub load: Option<String>,
 }
 
-/// See [`Act::Kill`].
+/// Parameters of a `kill` step, which stops a replica without a graceful shutdown.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Kill {
-    /// The replica.
+    /// Label of the replica to kill.
     #[serde(rename = "kill")]
     pub label: String,
 }
 
-/// See [`Act::Leave`].
+/// Parameters of a `leave` step, which shuts a replica down gracefully.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Leave {
-    /// The replica.
+    /// Label of the replica that leaves the cluster.
     #[serde(rename = "leave")]
     pub label: String,
 }
 
-/// See [`Act::Advance`].
+/// Parameters of an `advance` step, which lets time pass.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Advance {
-    /// Milliseconds.
+    /// The duration to advance by, in milliseconds.
     #[serde(rename = "advance")]
     pub ms: u64,
 }
 
-/// See [`Act::Deliver`].
+/// Parameters of a `deliver` step, which advances time until frames reach a replica.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Deliver {
-    /// How many frames.
+    /// Number of frames to wait for.
     #[serde(rename = "deliver")]
     pub frames: u64,
-    /// The replica.
+    /// Label of the receiving replica.
     pub to: String,
-    /// From whom, if it matters.
+    /// If set, only frames from the replica with this label count.
     pub from: Option<String>,
-    /// For how long at most; a minute if absent.
+    /// Timeout in milliseconds. Defaults to one minute.
     #[serde(default = "minute")]
     pub within_ms: u64,
 }
 
-/// See [`Act::Partition`].
+/// Parameters of a `partition` step, which splits the network.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Partition {
-    /// The groups, by labels; who is in none hears nobody.
+    /// The replica labels in each partition. A replica that is not listed is isolated.
     #[serde(rename = "partition")]
     pub groups: Vec<Vec<String>>,
-    /// Whether frames between groups are lost; else they arrive once the partition is healed.
+    /// Whether frames between partitions are dropped. Otherwise they are delivered after healing.
     #[serde(default)]
     pub lose: bool,
 }
 
-/// See [`Act::Heal`].
+/// A `heal` step, which removes all partitions and delivery faults.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Heal {
-    /// Always true.
+    /// Must be `true`. The field only identifies the step in TOML.
     pub heal: bool,
 }
 
-/// See [`Act::Fault`]. Exactly one of the first three is given.
+/// Parameters of a `drop`, `duplicate` or `delay` step. Exactly one of these three fields is set.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Fault {
-    /// So many deliveries are lost.
+    /// Number of deliveries to drop.
     pub drop: Option<u64>,
-    /// So many deliveries are made twice, the second time 50 ms later.
+    /// Number of deliveries to duplicate. Each copy arrives 50 ms after the original.
     pub duplicate: Option<u64>,
-    /// So many deliveries are late.
+    /// Number of deliveries to delay by `by_ms`.
     pub delay: Option<u64>,
-    /// By how much, in milliseconds.
+    /// Length of the delay, in milliseconds.
     #[serde(default)]
     pub by_ms: u64,
-    /// Only those of this sender.
+    /// If set, the fault affects only frames from the replica with this label.
     pub from: Option<String>,
-    /// Only those to this receiver.
+    /// If set, the fault affects only frames to the replica with this label.
     pub to: Option<String>,
-    /// Only those by this route.
+    /// If set, the fault affects only frames on this route.
     pub route: Option<RouteKind>,
 }
 
-/// The routes of `wit/types.wit`.
+/// The kinds of destination that a frame can be published to, as defined in `wit/types.wit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[allow(missing_docs, reason = "explained in wit/types.wit")]
@@ -252,135 +256,135 @@ pub enum RouteKind {
     Log,
 }
 
-/// See [`Act::Reorder`].
+/// Parameters of a `reorder` step, which reverses the frames in flight to a replica.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Reorder {
-    /// The receiver.
+    /// Label of the receiving replica.
     #[serde(rename = "reorder")]
     pub label: String,
 }
 
-/// See [`Act::Broker`].
+/// Parameters of a `broker` step, which simulates a broker fault or ends one.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Broker {
-    /// How it behaves from now on.
+    /// The broker's behavior from this step on.
     #[serde(rename = "broker")]
     pub mood: Mood,
 }
 
-/// How the broker treats publishers.
+/// How the simulated broker handles published frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mood {
-    /// Takes and confirms.
+    /// Accepts and confirms frames.
     Fine,
-    /// Takes nothing and says so.
+    /// Rejects every frame with a negative confirm.
     Refusing,
-    /// Takes frames and never says so.
+    /// Accepts frames but never confirms them.
     Silent,
-    /// Neither takes nor answers.
+    /// Neither accepts nor rejects frames, so publishes stay pending.
     Hanging,
 }
 
-/// See [`Act::Inject`].
+/// Parameters of an `inject` step, which delivers raw bytes or an earlier frame to a replica.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Inject {
-    /// The receiver.
+    /// Label of the receiving replica.
     #[serde(rename = "inject")]
     pub to: String,
-    /// These bytes.
+    /// Raw bytes to deliver as a frame. Mutually exclusive with `from`.
     pub bytes: Option<Text>,
-    /// Or a frame that this replica published.
+    /// Label of a replica whose previously published frame is delivered.
     pub from: Option<String>,
-    /// By this route only.
+    /// If set, only frames published on this route are considered.
     pub route: Option<RouteKind>,
-    /// How many frames before its last; with `first`, after its first.
+    /// Number of frames to skip, counting back from the newest, or forward if `first` is set.
     #[serde(default)]
     pub skip: usize,
-    /// Counts from its first frame on.
+    /// Whether `skip` counts from the sender's oldest frame instead of its newest.
     #[serde(default)]
     pub first: bool,
-    /// In place of one frame: all of them, newest first.
+    /// Whether to deliver all of the sender's frames, newest first, instead of one.
     #[serde(default)]
     pub all: bool,
-    /// Only its first bytes.
+    /// Truncates the frame to this many bytes.
     pub cut: Option<usize>,
-    /// The byte at this place (from the end, if negative)…
+    /// Offset of a byte to corrupt with `xor`. A negative offset counts from the end.
     pub at: Option<isize>,
-    /// …becomes its exclusive or with this.
+    /// Mask that is XORed into the byte at offset `at`.
     #[serde(default)]
     pub xor: u8,
-    /// How many times.
+    /// Number of times to deliver the frame.
     #[serde(default = "one")]
     pub times: usize,
 }
 
-/// See [`Act::Mangle`].
+/// Parameters of a `mangle` step, which delivers corrupted variants of a frame.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Mangle {
-    /// The receiver.
+    /// Label of the receiving replica.
     #[serde(rename = "mangle")]
     pub to: String,
-    /// Whose last frame.
+    /// Label of the replica whose latest frame is corrupted.
     pub from: String,
-    /// By this route only.
+    /// If set, only frames published on this route are considered.
     pub route: Option<RouteKind>,
 }
 
-/// See [`Act::Save`].
+/// Parameters of a `save` step, which writes an incremental checkpoint.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Save {
-    /// The replica.
+    /// Label of the replica whose state is saved.
     #[serde(rename = "save")]
     pub label: String,
-    /// The store.
+    /// Name of the checkpoint store to write to.
     #[serde(rename = "as")]
     pub store: String,
-    /// How many parts at most may have changed.
+    /// The step fails if more than this many checkpoint parts have changed.
     pub parts_at_most: Option<usize>,
-    /// How many parts at least must have changed.
+    /// The step fails if fewer than this many checkpoint parts have changed.
     pub parts_at_least: Option<usize>,
 }
 
-/// See [`Act::Spoil`].
+/// Parameters of a `spoil` step, which corrupts a saved checkpoint.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Spoil {
-    /// The store, of which the first part in the order of keys is cut in half.
+    /// Name of the checkpoint store. Its first part in key order is truncated to half its length.
     #[serde(rename = "spoil")]
     pub store: String,
 }
 
-/// See [`Act::Clock`].
+/// Parameters of a `clock` step, which shifts a replica's clock.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Clock {
-    /// The replica.
+    /// Label of the replica whose clock is shifted.
     #[serde(rename = "clock")]
     pub label: String,
-    /// By how much, in milliseconds; negative: back.
+    /// The shift in milliseconds. A negative value sets the clock back.
     pub by_ms: i64,
 }
 
-/// See [`Act::Unbind`].
+/// Parameters of an `unbind` step, which deletes a replica's inbox.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Unbind {
-    /// The replica.
+    /// Label of the replica whose inbox is deleted.
     #[serde(rename = "unbind")]
     pub label: String,
 }
 
-/// See [`Act::Mark`].
+/// A `mark` step, which resets the traffic counters.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Mark {
-    /// Always true.
+    /// Must be `true`. The field only identifies the step in TOML.
     pub mark: bool,
 }
 
@@ -393,7 +397,7 @@ fn one() -> usize {
 }
 
 impl Act {
-    /// Refuses what the fields' types cannot: fields that contradict each other.
+    /// Validates constraints between fields, which deserialization cannot enforce.
     pub fn check(&self) -> Result<()> {
         match self {
             Self::Fault(fault) => {

@@ -1,4 +1,5 @@
-//! Whether an answer is the one that a scenario expects, and one at all that docs/reference/http-api.md permits.
+//! Checks a response against a scenario's expectations, and against the general rules of
+//! docs/reference/http-api.md.
 
 use anyhow::{Context, Result, bail, ensure};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
@@ -8,7 +9,7 @@ use crate::http::Answer;
 use crate::step::Ask;
 use crate::text::{Text, Variables};
 
-/// Each status of an error with its codes, as docs/reference/http-api.md has them.
+/// The error codes that docs/reference/http-api.md defines for each HTTP status.
 pub const CODES: [(u16, &[&str]); 11] = [
     (400, &["bad_json", "bad_request", "bad_key", "unknown_type", "bad_context"]),
     (401, &["no_token", "bad_token"]),
@@ -23,11 +24,13 @@ pub const CODES: [(u16, &[&str]); 11] = [
     (507, &["store_full", "view_too_large"]),
 ];
 
-/// Codes of answers that a host may make without a replica.
+/// Error codes that a host may return without involving a replica.
 const HOST_MADE: [&str; 5] = ["no_replica", "too_many_waits", "body_too_large", "foreign_origin", "foreign_host"];
 
-/// What every answer must satisfy, whatever the scenario: the replica names itself (and is this one, if that is known),
-/// header names are in lower case, an error has the one form of errors, a success is JSON or nothing.
+/// Checks the rules that apply to every response, regardless of the scenario.
+///
+/// `dayfly-replica` must be present, and equal to `replica` if that is given. Header names must be
+/// lower case, errors must use the standard format, and a success must have a JSON or empty body.
 pub fn check_form(answer: &Answer, replica: Option<&str>) -> Result<()> {
     let named = answer.header("dayfly-replica");
     let host_made = || json_body(answer).is_ok_and(|body| HOST_MADE.iter().any(|code| body["error"]["code"] == *code));
@@ -78,14 +81,14 @@ pub fn check_form(answer: &Answer, replica: Option<&str>) -> Result<()> {
     Ok(())
 }
 
-/// The body as JSON.
+/// Parses the response body as JSON, after checking its content type.
 pub fn json_body(answer: &Answer) -> Result<Value> {
     let kind = answer.header("content-type");
     ensure!(kind == Some("application/json"), "content-type is {kind:?}");
     serde_json::from_slice(&answer.body).context("the body is not valid JSON")
 }
 
-/// Whether the answer is as the step expects.
+/// Checks a response against the status, headers and body that a step expects.
 pub fn check(ask: &Ask, path: &str, answer: &Answer, variables: &Variables) -> Result<()> {
     ensure!(answer.status == ask.status, "status {} instead of {}", answer.status, ask.status);
     for (name, expected) in &ask.shows {
@@ -140,7 +143,8 @@ fn number_at(answer: &Answer, pointer: &str) -> Result<u64> {
     body.pointer(pointer).and_then(Value::as_u64).with_context(|| format!("no number at {pointer} in {body}"))
 }
 
-/// An answer about one key: `key`, `type` and `value`, the first two as in the path, and nothing else but when it ends. Likewise of a view.
+/// Checks that the response for a key or view contains one of `values`. The name and type must
+/// match `path`, and the only other field allowed is a key's `expires_at`.
 fn check_value(path: &str, answer: &Answer, values: &[Value]) -> Result<()> {
     let path = path.split('?').next().unwrap_or_default();
     if let Some(view) = path.strip_prefix("/v1/views/") {
@@ -167,7 +171,8 @@ fn check_value(path: &str, answer: &Answer, values: &[Value]) -> Result<()> {
     Ok(())
 }
 
-/// Whether `body` has all that `expected` has: every member of an object, at any depth; anything else must be equal.
+/// Returns whether `body` contains `expected`. Objects are matched recursively and may have extra
+/// fields. All other values must be equal.
 fn holds(body: &Value, expected: &Value) -> bool {
     match (body, expected) {
         (Value::Object(body), Value::Object(expected)) => {
@@ -177,12 +182,12 @@ fn holds(body: &Value, expected: &Value) -> bool {
     }
 }
 
-/// Decodes `%XX`; what is no valid escape or no UTF-8 is left as it can be read.
+/// Percent-decodes `text`, keeping invalid escapes and replacing invalid UTF-8 with U+FFFD.
 pub fn percent_decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
-/// All but the unreserved characters of RFC 3986.
+/// The characters to percent-encode: all except the unreserved characters of RFC 3986.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Encodes everything but unreserved characters as `%XX`.
@@ -206,7 +211,7 @@ mod tests {
         assert!(check_form(&answer(400, error), Some("a")).is_ok());
         assert!(check_form(&answer(400, error), Some("b")).is_err(), "another replica");
         assert!(check_form(&answer(422, error), Some("a")).is_err(), "a code of another status");
-        assert!(check_form(&answer(418, error), Some("a")).is_err(), "a status that the API has not");
+        assert!(check_form(&answer(418, error), Some("a")).is_err(), "a status that the API does not define");
         assert!(
             check_form(&answer(503, r#"{"error":{"code":"busy","message":"x"}}"#), Some("a")).is_err(),
             "no retry-after"
@@ -223,7 +228,7 @@ mod tests {
         assert!(check_value(path, &one, &[json!([1])]).is_err(), "1 and 1.0 differ");
         assert!(check_value("/v1/data/gset/a", &one, &[json!([1.0])]).is_err(), "another key");
         let more = answer(200, r#"{"key":"a/b","type":"gset","value":[1.0],"more":1}"#);
-        assert!(check_value(path, &more, &[json!([1.0])]).is_err(), "one member too many");
+        assert!(check_value(path, &more, &[json!([1.0])]).is_err(), "an unexpected field");
         assert!(holds(&json!({"a": {"b": 1, "c": 2}}), &json!({"a": {"b": 1}})));
         assert!(!holds(&json!({"a": {"b": 1}}), &json!({"a": {"b": 2}})));
     }

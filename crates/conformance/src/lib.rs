@@ -1,5 +1,7 @@
-//! The conformance scenarios as data, and what plays them: on the core alone and on each host by the tests, on any
-//! deployment by `dayfly conformance`. Nothing here knows the core or a host.
+//! The conformance scenarios and their executor.
+//!
+//! Tests run the scenarios against the core and against each host, and `dayfly conformance` runs
+//! them against a live deployment. This crate does not depend on the core or on any host.
 
 pub mod act;
 pub mod expectation;

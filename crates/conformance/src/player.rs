@@ -1,4 +1,5 @@
-//! Plays a scenario on a stage, and holds each answer against what every answer must satisfy and what the step expects.
+//! Executes a scenario on a test backend. Each response is checked against the general API rules
+//! and the step's expectations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -14,22 +15,23 @@ use crate::stage::{Runner, Stage};
 use crate::step::{Ask, Members, Roots, Settle, Step, Traffic};
 use crate::text::Variables;
 
-/// After a settle, everything that can be read is compared where there are at most so many keys.
+/// After a `settle` step, replicas are compared key by key only if they have at most this many
+/// keys.
 const KEYS_COMPARED_MAX: usize = 2_000;
 
-/// Pages of a listing that are read at most; one more means that paging does not end.
+/// Maximum number of pages to read from a listing. Beyond this, pagination is assumed to loop.
 const PAGES_MAX: usize = 1_000;
 
-/// Where time passes by itself, expected members may take so long to become known, and are looked for so often.
+/// How long a `members` step waits for membership changes to propagate on a real-time backend.
 const NEWS: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// How often a request is made whose answer is to come `eventually`, and the pause between: a minute in all.
+/// Number of attempts for a step marked `eventually`. At `TRY_MS` each, they span one minute.
 const TRIES: usize = 600;
 const TRY_MS: u64 = 100;
 
-/// Plays the scenario with every seed of the runner, or with that of `DAYFLY_TEST_SEED` alone. The error says which
-/// seed and step it was.
+/// Runs the scenario once per seed, or only with `DAYFLY_TEST_SEED` if that is set. An error
+/// identifies the failing seed and step.
 pub fn play(runner: &dyn Runner, scenario: &Scenario) -> Result<()> {
     let only: Option<u64> = std::env::var("DAYFLY_TEST_SEED").ok().and_then(|text| text.parse().ok());
     let seeds = only.map_or(0..runner.seeds(scenario), |seed| seed..seed + 1);
@@ -40,7 +42,7 @@ pub fn play(runner: &dyn Runner, scenario: &Scenario) -> Result<()> {
             let place = || format!("seed {seed}, step {}: {{ {} }}\n", number + 1, line.text);
             player.step(&line.step).with_context(place)
         });
-        // A stage on which a scenario failed is not to be used again.
+        // After a failure, drop the backend instead of closing it, so that it is not reused.
         let closed = if played.is_ok() { player.stage.close() } else { Ok(()) };
         played.with_context(|| format!("{}: {}\n", scenario.file, scenario.checks))?;
         closed.with_context(|| format!("{}: seed {seed}: at the end", scenario.file))?;
@@ -76,7 +78,7 @@ impl Player {
         Ok(())
     }
 
-    /// One replica, or all that are awake.
+    /// Resolves the target of a step to replica labels. `*` means all awake replicas.
     fn asked(&self, to: &str) -> Result<Vec<String>> {
         let labels = if to == "*" { self.stage.awake() } else { vec![to.to_owned()] };
         ensure!(!labels.is_empty(), "no replica is awake");
@@ -126,10 +128,11 @@ impl Player {
         Ok(())
     }
 
-    /// Asks, and checks what must hold for every answer. Where nothing else happens meanwhile, a request that reads or
-    /// is refused must leave the root as it was.
+    /// Sends a request and checks the rules that apply to every response. On a backend without
+    /// background activity, also checks that a read or a rejected request leaves the state digest
+    /// unchanged.
     fn exchange(&mut self, label: &str, request: &Request, confirmed: bool) -> Result<Answer> {
-        // Who waits for the broker lets time pass, and others write meanwhile.
+        // Waiting for a broker confirm advances time, so other writes could change the digest.
         let before = if self.stage.is_still() && !confirmed { Some(self.root(label)?) } else { None };
         let answer = self.stage.request(label, request, confirmed)?;
         check_form(&answer, self.stage.name_of(label)?.as_deref()).with_context(|| outline(label, &answer))?;
@@ -169,7 +172,7 @@ impl Player {
         Ok(())
     }
 
-    /// Reads from a replica. The answer must be 200.
+    /// Sends a GET request to a replica and returns the JSON body. Fails unless the status is 200.
     fn read(&mut self, label: &str, path: &str, query: &str) -> Result<Value> {
         let request =
             Request { method: "GET".to_owned(), path: path.to_owned(), query: query.to_owned(), ..Request::default() };
@@ -184,7 +187,7 @@ impl Player {
         Ok(status["root"].as_str().context("the status has no `root` field")?.to_owned())
     }
 
-    /// Every page of a listing.
+    /// Reads all pages of a listing, and concatenates the arrays in their `field`.
     fn list(&mut self, label: &str, path: &str, member: &str) -> Result<Vec<Value>> {
         let mut all = Vec::new();
         let mut query = String::new();
@@ -218,7 +221,8 @@ impl Player {
         Ok(())
     }
 
-    /// Everything that can be read from a replica, by path; none if that is more than is compared.
+    /// Reads every key of a replica into a map by path. Returns `None` if there are more than
+    /// `KEYS_COMPARED_MAX` keys.
     fn contents(&mut self, label: &str) -> Result<Option<BTreeMap<String, Value>>> {
         let keys = self.list(label, "/v1/keys", "keys")?;
         if keys.len() > KEYS_COMPARED_MAX {
@@ -238,7 +242,8 @@ impl Player {
     fn members(&mut self, expected: &Members) -> Result<()> {
         let until = Instant::now() + NEWS;
         loop {
-            // Equal roots do not tell that everyone has heard who is there: where time passes by itself, that may take a moment.
+            // Membership can lag even after the state digests agree, so retry on real-time
+            // backends.
             match self.check_members(expected) {
                 Err(_) if !self.stage.is_still() && Instant::now() < until => std::thread::sleep(PAUSE),
                 checked => return checked,

@@ -1,5 +1,8 @@
-//! Scenarios: what a client and the platform do, and what must be seen, as data. Files in `crates/conformance/scenarios/` hold them;
-//! `scenarios/README.md` explains each step. Reading is strict: an unknown field, verb or table is an error.
+//! Parses the TOML scenario files in `crates/conformance/scenarios/`. A scenario is a sequence of
+//! client requests, platform events and expected results. `scenarios/README.md` documents the
+//! format.
+//!
+//! Parsing is strict: an unknown field, verb or table is an error.
 
 use std::path::{Path, PathBuf};
 use std::{fs, iter, mem};
@@ -10,37 +13,37 @@ use serde::Deserialize;
 use crate::act::Settings;
 use crate::step::Step;
 
-/// At most this many steps in one scenario once its repeats are unrolled.
+/// Maximum number of steps in a scenario, after `repeat` blocks are expanded.
 pub const STEPS_MAX: usize = 100_000;
 
-/// One scenario.
+/// A parsed conformance scenario.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// Its name, unique in the suite; `a-z`, `0-9` and `_`.
+    /// The scenario's name, which is unique in the suite and consists of `a-z`, `0-9` and `_`.
     pub name: String,
-    /// Which promise it checks, in one line.
+    /// One-line description of the behavior that the scenario checks.
     pub checks: String,
-    /// Which promises of the documents it proves, by the identifiers that `tests/README.md` lists.
+    /// Ids of the documented guarantees that the scenario covers (see `tests/README.md`).
     pub proves: Vec<String>,
-    /// The file that it stands in, without its folder.
+    /// Name of the file that defines the scenario, without its directory.
     pub file: String,
-    /// Settings of every replica that it starts, where the start itself does not say otherwise.
+    /// Default settings for all replicas. A `start` step can override them.
     pub config: Settings,
-    /// Whether a label must stand for one and the same writer throughout.
+    /// Whether the scenario requires each replica label to keep the same writer id throughout.
     pub one_writer: bool,
-    /// With how many seeds a runner with virtual time plays it, where that matters: the first has even delays, others
-    /// reorder what is under way.
+    /// Number of seeds to run with on a virtual-time backend. The first seed uses uniform delays,
+    /// and the others reorder frames in flight.
     pub seeds: Option<u64>,
-    /// What happens, in order.
+    /// The steps in execution order, with `repeat` blocks expanded.
     pub steps: Vec<Line>,
 }
 
-/// A step, and how it stands in the file.
+/// A parsed step, together with its source text for error messages.
 #[derive(Clone, Debug)]
 pub struct Line {
-    /// The step.
+    /// The step to execute.
     pub step: Step,
-    /// Its text, on one line and shortened where it is long.
+    /// The step's TOML fields on one line, truncated if long.
     pub text: String,
 }
 
@@ -65,7 +68,8 @@ struct ScenarioTable {
     steps: Vec<toml::Table>,
 }
 
-/// Steps that are done several times; `${NAME}` in their strings becomes the number of the repetition.
+/// A `repeat` block. In its steps, `${NAME}` is replaced by the iteration number, where `NAME` is
+/// the value of `as`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Repeat {
@@ -81,8 +85,8 @@ fn usual_index() -> String {
     "i".to_owned()
 }
 
-/// Reads every scenario of a folder, in the order of file names. Fails at the first file that is not a proper one, and
-/// where two scenarios share a name.
+/// Reads all scenario files in a directory, sorted by file name. Fails if a file is invalid or two
+/// scenarios have the same name.
 pub fn read_folder(folder: &Path) -> Result<Vec<Scenario>> {
     let entries =
         fs::read_dir(folder).with_context(|| format!("cannot read the scenario directory {}", folder.display()))?;
@@ -104,7 +108,7 @@ pub fn read_folder(folder: &Path) -> Result<Vec<Scenario>> {
     Ok(scenarios)
 }
 
-/// Reads the scenarios of one file's text.
+/// Parses the scenarios in `text`, which is the content of the file named `file`.
 pub fn parse(text: &str, file: &str) -> Result<Vec<Scenario>> {
     let tables: ScenarioFile = toml::from_str(text)?;
     tables.scenario.into_iter().map(|table| resolve(table, file)).collect()
@@ -206,7 +210,7 @@ mod tests {
         ] {
             assert!(with_steps(&format!("{step}, {looks}")).is_err(), "{step}");
         }
-        assert!(with_steps("{ start = 'a' }").is_err(), "a scenario that looks at nothing");
+        assert!(with_steps("{ start = 'a' }").is_err(), "a scenario without any check");
         assert!(parse("[[scenario]]\nname = 'x'\nchecks = 'y'\nsteps = []\nodd = 1", "test").is_err());
     }
 }

@@ -1,10 +1,10 @@
-//! The scenarios as they come within a program.
+//! The scenario files, embedded at compile time so that `dayfly conformance` needs no source tree.
 
 use anyhow::{Context, Result};
 
 use crate::scenario::{Scenario, parse};
 
-/// The files of `crates/conformance/scenarios`, in the order of their names.
+/// Name and content of each file in `crates/conformance/scenarios`, sorted by name.
 const FILES: [(&str, &str); 26] = [
     ("batch.toml", include_str!("../scenarios/batch.toml")),
     ("bootstrap.toml", include_str!("../scenarios/bootstrap.toml")),
@@ -34,10 +34,10 @@ const FILES: [(&str, &str); 26] = [
     ("views.toml", include_str!("../scenarios/views.toml")),
 ];
 
-/// Every scenario.
+/// Parses and returns all embedded scenarios.
 ///
 /// # Errors
-/// One is not a proper one; a test sees to it that all are.
+/// Fails if a scenario is invalid. A unit test verifies that none is.
 pub fn scenarios() -> Result<Vec<Scenario>> {
     let mut all = Vec::new();
     for (name, text) in FILES {
@@ -58,7 +58,7 @@ mod tests {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
         let names =
             |all: Vec<Scenario>| all.into_iter().map(|scenario| (scenario.file, scenario.name)).collect::<Vec<_>>();
-        let there = names(read_folder(&folder).expect("proper scenarios"));
-        assert_eq!(names(scenarios().expect("proper scenarios")), there);
+        let there = names(read_folder(&folder).expect("valid scenarios"));
+        assert_eq!(names(scenarios().expect("valid scenarios")), there);
     }
 }

@@ -1,4 +1,4 @@
-//! What a runner brings: a stage on which scenarios are played.
+//! The traits that a host or simulator implements so that scenarios can run against it.
 
 use anyhow::Result;
 
@@ -6,63 +6,71 @@ use crate::act::Act;
 use crate::http::{Answer, Request};
 use crate::scenario::Scenario;
 
-/// A cluster in the hands of a scenario. One stage serves one run of one scenario.
+/// A cluster that a scenario controls. Each run of a scenario gets a new backend.
 pub trait Stage {
-    /// Does what the platform or the network does. An error says that it could not be done, or that the replica did not
-    /// bear it; either fails the scenario.
+    /// Performs a control step. Returns an error, which fails the scenario, if the step cannot be
+    /// performed or a replica mishandles it.
     fn act(&mut self, act: &Act) -> Result<()>;
 
-    /// Asks the replica of this label. `confirmed`: wait for the broker before the answer, even where this host can do
-    /// without.
+    /// Sends a request to the replica `label`. If `confirmed` is set, the response must wait for
+    /// the broker's confirm, even on a host that could respond earlier.
     fn request(&mut self, label: &str, request: &Request, confirmed: bool) -> Result<Answer>;
 
-    /// Lets things run until every replica that is awake has the whole database, no unsettled write and no repair under
-    /// way, and the roots of those that can hear each other are equal; for at most so many milliseconds. `quiet`: each
-    /// must also say that it is quiet. Gives the groups of labels whose roots are equal.
+    /// Runs the cluster until it converges, for at most `within_ms`. Returns the groups of labels
+    /// that have equal state digests.
+    ///
+    /// The cluster has converged when every awake replica is complete and has no unconfirmed writes
+    /// or active repairs, and connected replicas have equal digests. With `quiet`, each replica
+    /// must also report that it is idle.
     fn settle(&mut self, within_ms: u64, quiet: bool) -> Result<Vec<Vec<String>>>;
 
-    /// The labels of the replicas that are awake, in the order of their start.
+    /// Returns the labels of all awake replicas, in start order.
     fn awake(&self) -> Vec<String>;
 
-    /// The name of the replica of this label, whether it is alive or not; none where whoever is behind the URL answers.
+    /// Returns the name of the replica `label`, even if it has stopped. Returns `None` if the
+    /// backend cannot map labels to specific replicas.
     fn name_of(&self, label: &str) -> Result<Option<String>>;
 
-    /// The labels of all that were ever started.
+    /// Returns the labels of all replicas that were ever started.
     fn labels(&self) -> Vec<String>;
 
-    /// Whether nothing happens between two calls, so that a change between two requests was made by the second.
+    /// Returns whether the cluster is paused between calls, so that any state change can be
+    /// attributed to a specific request.
     fn is_still(&self) -> bool {
         false
     }
 
-    /// What the broker delivered to a replica (or to all) since the last mark: frames and bytes of their bodies. None
-    /// where the stage cannot tell.
+    /// Returns the number of frames and body bytes delivered to one replica, or to all, since the
+    /// last `mark` step. Returns `None` if the backend does not measure traffic.
     fn traffic(&self, _to: Option<&str>) -> Option<(u64, u64)> {
         None
     }
 
-    /// Ends everything. An error fails the scenario.
+    /// Shuts the cluster down. An error fails the scenario.
     fn close(self: Box<Self>) -> Result<()> {
         Ok(())
     }
 }
 
-/// A way to run scenarios: a host, or the core alone.
+/// A factory for test backends of one kind, such as a particular host or the simulated core.
 pub trait Runner: Send + Sync {
-    /// The name under which its tests are listed.
+    /// Returns the runner's name, which appears in test names.
     fn name(&self) -> &'static str;
 
-    /// Why it can play nothing at all on this machine, where that is so.
+    /// Returns the reason why this runner is unavailable on this machine, or `None` if it is
+    /// available.
     fn absence(&self) -> Option<String> {
         None
     }
 
-    /// Why it cannot play this scenario; the test then shows as ignored, with this reason.
+    /// Returns the reason why this runner cannot run `scenario`, if any. The test is then reported
+    /// as ignored.
     fn refuses(&self, scenario: &Scenario) -> Option<String>;
 
-    /// With how many seeds it plays this scenario.
+    /// Returns the number of seeds to run `scenario` with.
     fn seeds(&self, scenario: &Scenario) -> u64;
 
-    /// Sets a stage. The seed decides all chance, as far as the host lets itself be told.
+    /// Creates a backend for one run of `scenario`. `seed` determines all randomness that the host
+    /// allows to be controlled.
     fn open(&self, scenario: &Scenario, seed: u64) -> Result<Box<dyn Stage>>;
 }

@@ -1,5 +1,5 @@
-//! The steps of a scenario: a request and what must be answered, something that the platform does, or a look at the
-//! cluster. `scenarios/README.md` explains each to those who write scenarios.
+//! The steps of a scenario: requests with expected responses, control steps, and assertions about
+//! the cluster. `scenarios/README.md` documents their syntax.
 
 use std::collections::BTreeMap;
 
@@ -9,132 +9,140 @@ use serde::Deserialize;
 use crate::act::Act;
 use crate::text::Text;
 
-/// One step.
+/// A single step of a conformance scenario.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// A client asks, and the answer must be as expected.
+    /// Sends an HTTP request and checks the response.
     Ask(Box<Ask>),
-    /// Something that the platform or the network does.
+    /// Controls a replica, the network or the broker.
     Act(Box<Act>),
-    /// Runs until all are quiet and agree; then compares everything that can be read.
+    /// Waits for the replicas to converge, then checks that they return the same data.
     Settle(Settle),
-    /// Looks at member states.
+    /// Checks the member states that a replica reports.
     Members(Members),
-    /// Compares roots without waiting for anything.
+    /// Compares the replicas' state digests immediately, without waiting for convergence.
     Roots(Roots),
-    /// Looks at what the broker delivered since the last mark.
+    /// Checks how much traffic the broker has delivered since the last `mark` step.
     Traffic(Traffic),
 }
 
-/// A request, and what must be answered.
+/// An HTTP request and the expectations about its response.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Ask {
     /// The HTTP method.
     pub method: String,
-    /// Path and query.
+    /// The request path, including any query string.
     pub path: Text,
-    /// The replica's label, or `*` for every replica that is awake: all of them must answer so, and alike.
+    /// Label of the target replica, or `*` for all awake replicas, whose responses must then agree.
     pub to: String,
-    /// Headers to send.
+    /// The request headers, by name.
     #[serde(default)]
     pub headers: BTreeMap<String, Text>,
-    /// The body to send.
+    /// The request body, if any.
     pub body: Option<Text>,
-    /// Has the host await the broker's confirmation first, as it usually does.
+    /// Whether the host waits for the broker's confirm before it responds, as it does by default in
+    /// production.
     #[serde(default)]
     pub confirmed: bool,
-    /// Asks again until the answer is as expected: for what replicas do by themselves, at a time of their choice.
+    /// Whether to retry until the response matches. Used for the effects of background work, whose
+    /// timing is unspecified.
     #[serde(default)]
     pub eventually: bool,
-    /// The expected status.
+    /// The expected HTTP status code.
     pub status: u16,
-    /// The expected `value` of an answer `{"key","type","value"}`, as JSON; key and type are those of the path.
+    /// The expected `value` field of the response, as JSON. Its `key` and `type` must match the
+    /// path.
     pub value: Option<Text>,
-    /// As `value`, but any of these.
+    /// Acceptable alternatives for the response's `value` field, as JSON.
     #[serde(default)]
     pub one_of: Vec<Text>,
-    /// The expected body, as JSON.
+    /// The entire expected response body, as JSON.
     pub json: Option<Text>,
-    /// Members that the body must have with these values, as JSON, at any depth.
+    /// A JSON object that the response body must contain. The body may have extra fields at any
+    /// depth.
     pub has: Option<Text>,
-    /// JSON pointers, and the least that must stand there.
+    /// Lower bounds for numbers in the response body, by JSON pointer.
     #[serde(default)]
     pub at_least: BTreeMap<String, u64>,
-    /// JSON pointers, and the most that may stand there.
+    /// Upper bounds for numbers in the response body, by JSON pointer.
     #[serde(default)]
     pub at_most: BTreeMap<String, u64>,
     /// The expected error code.
     pub error: Option<String>,
-    /// How the error message must begin.
+    /// The expected prefix of the error message.
     pub message: Option<String>,
-    /// Headers that the answer must carry; `*` for any value.
+    /// Expected response headers. The value `*` matches any value.
     #[serde(default)]
     pub shows: BTreeMap<String, Text>,
-    /// Headers that the answer must not carry.
+    /// Names of headers that must be absent from the response.
     #[serde(default)]
     pub lacks: Vec<String>,
-    /// What to keep for later steps: variable, and a header's name or a JSON pointer (`/next`).
+    /// Values to capture for later steps. Maps a variable name to a response header or to a JSON
+    /// pointer such as `/next`.
     #[serde(default)]
     pub keep: BTreeMap<String, String>,
 }
 
-/// See [`Step::Settle`].
+/// Parameters of a `settle` step, which waits for the replicas to converge.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Settle {
-    /// For how long at most, in milliseconds.
+    /// Timeout for convergence, in milliseconds.
     #[serde(rename = "settle")]
     pub within_ms: u64,
-    /// Whether each replica that is awake must say as well that it is quiet, so that its host may freeze it.
+    /// Whether each awake replica must also report that it is idle, so that its host could freeze
+    /// it.
     #[serde(default)]
     pub quiet: bool,
 }
 
-/// See [`Step::Members`].
+/// Parameters of a `members` step, which checks the output of `/v1/members`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Members {
-    /// State by label: `awake`, `dormant` or `gone`; who is not listed at all counts as gone.
+    /// The expected state of each label: `awake`, `dormant` or `gone`. A replica that is missing
+    /// from the member list counts as `gone`.
     #[serde(rename = "members")]
     pub states: BTreeMap<String, String>,
-    /// Who is asked; `*` for every replica that is awake.
+    /// Label of the replica to query, or `*` for all awake replicas.
     pub on: String,
-    /// How many may be listed as awake or dormant, if it matters.
+    /// If set, the expected total number of awake and dormant members.
     pub count: Option<usize>,
 }
 
-/// See [`Step::Roots`].
+/// Parameters of a `roots` step, which compares state digests.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Roots {
-    /// The replicas.
+    /// Labels of the replicas to compare.
     #[serde(rename = "roots")]
     pub labels: Vec<String>,
-    /// Whether all are equal; if not, at least two must differ.
+    /// If true, all digests must be equal. If false, at least two must differ.
     pub equal: bool,
 }
 
-/// See [`Step::Traffic`]. Bytes are those of frame bodies.
+/// Parameters of a `traffic` step, which bounds the traffic since the last `mark` step. Byte counts
+/// include only frame bodies.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Traffic {
-    /// Deliveries to this replica; `*` for those to all.
+    /// Label of the replica whose received frames are counted, or `*` for all replicas.
     #[serde(rename = "traffic")]
     pub to: String,
-    /// The most bytes.
+    /// Maximum number of delivered bytes.
     pub bytes_at_most: Option<u64>,
-    /// The fewest bytes.
+    /// Minimum number of delivered bytes.
     pub bytes_at_least: Option<u64>,
-    /// The most frames.
+    /// Maximum number of delivered frames.
     pub frames_at_most: Option<u64>,
-    /// The fewest frames.
+    /// Minimum number of delivered frames.
     pub frames_at_least: Option<u64>,
 }
 
 type Read = fn(toml::Table) -> Result<Step>;
 
-/// Each verb with how its step is read. A step has exactly one of them.
+/// The verbs that identify a step in TOML, each with its parser. A step must have exactly one verb.
 const VERBS: [(&str, Read); 30] = [
     ("get", |table| asks(table, "get")),
     ("post", |table| asks(table, "post")),
@@ -206,7 +214,7 @@ fn asks(mut table: toml::Table, verb: &str) -> Result<Step> {
 }
 
 impl Step {
-    /// Reads one step.
+    /// Parses and validates a step from its TOML table.
     pub fn parse(table: toml::Table) -> Result<Self> {
         let verbs: Vec<_> = VERBS.iter().filter(|(verb, _)| table.contains_key(*verb)).collect();
         let [(_, read)] = verbs[..] else {
@@ -220,7 +228,7 @@ impl Step {
         Ok(step)
     }
 
-    /// Whether the step can fail because of what is seen.
+    /// Returns whether the step asserts a result. Every scenario needs at least one such step.
     pub fn looks(&self) -> bool {
         match self {
             Self::Ask(_) | Self::Settle(_) | Self::Members(_) | Self::Roots(_) | Self::Traffic(_) => true,

@@ -1,62 +1,67 @@
-//! Text in a scenario: a string, or pieces of which some are generated, so that a file can ask for a body of 2 MiB, for
-//! nesting 10,000 deep or for bytes that are no UTF-8 without holding them. `${name}` stands for a variable.
+//! Text templates for scenario files. A template is a string or a list of pieces, and `${name}`
+//! expands to a variable.
+//!
+//! Generated pieces let a small file describe a 2 MiB body, 10,000 levels of nesting or invalid
+//! UTF-8.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 
-/// The variables of a run: what earlier steps kept, the indices of repeats, and the name of each replica by its label.
+/// Template variables by name: values captured by earlier steps, and each replica's name under its
+/// label.
 pub type Variables = BTreeMap<String, String>;
 
-/// At most this many bytes come of one text, so that a slip in a scenario cannot eat the machine's memory.
+/// Maximum size of an expanded template in bytes, so that a typo in a scenario cannot exhaust
+/// memory.
 pub const TEXT_BYTES_MAX: usize = 64 << 20;
 
-/// A text as it stands in a scenario.
+/// A text template from a scenario file, before expansion.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(untagged, expecting = "a string, or an array of strings, {each, times, join} and {hex}")]
 pub enum Text {
-    /// Taken as it is, but for variables.
+    /// A literal string, in which only variables are expanded.
     Plain(String),
-    /// Put together.
+    /// A list of pieces that are concatenated.
     Pieces(Vec<Piece>),
 }
 
-/// One piece of a text.
+/// One element of a concatenated text template.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(untagged, expecting = "a string, {each, times, join} or {hex}")]
 pub enum Piece {
-    /// Taken as it is, but for variables.
+    /// A literal string, in which only variables are expanded.
     Plain(String),
-    /// A text that is repeated.
+    /// A string that is repeated a given number of times.
     Each(Each),
-    /// Bytes in hexadecimal.
+    /// Raw bytes, written in hexadecimal.
     Hex(Hex),
 }
 
-/// A text that is repeated; `{n}` in it stands for the number of the repetition, counted from 0.
+/// A repeated string, in which `{n}` expands to the zero-based repetition number.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Each {
-    /// The text.
+    /// The string to repeat.
     pub each: String,
-    /// How many times.
+    /// The number of repetitions.
     pub times: usize,
-    /// What stands between two repetitions.
+    /// The separator between repetitions.
     #[serde(default)]
     pub join: String,
 }
 
-/// Raw bytes.
+/// A template piece of raw bytes, which need not be valid UTF-8.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Hex {
-    /// Two hexadecimal digits a byte.
+    /// The bytes, as two hexadecimal digits each.
     pub hex: String,
 }
 
 impl Text {
-    /// The bytes that the text stands for. Fails where a variable is unknown or a piece is malformed.
+    /// Expands the template to bytes. Fails if a variable is unknown or a piece is malformed.
     pub fn bytes(&self, variables: &Variables) -> Result<Vec<u8>> {
         let mut out = Vec::new();
         match self {
@@ -71,7 +76,7 @@ impl Text {
         Ok(out)
     }
 
-    /// The same as a string; fails where the bytes are no UTF-8.
+    /// Expands the template to a string. Also fails if the result is not valid UTF-8.
     pub fn string(&self, variables: &Variables) -> Result<String> {
         String::from_utf8(self.bytes(variables)?).context("this text has to be UTF-8")
     }
@@ -100,7 +105,7 @@ impl Piece {
     }
 }
 
-/// Puts the variables in place of `${name}`. Fails where one is unknown.
+/// Replaces each `${name}` in `text` with the variable's value. Fails if a variable is unknown.
 pub fn expand(text: &str, variables: &Variables) -> Result<String> {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -133,7 +138,7 @@ mod tests {
         let variables = Variables::from([("x".to_owned(), "ü".to_owned())]);
         let pieces = text("t = ['[', { each = '${x}{n}', times = 3, join = ',' }, { hex = 'ff00' }, ']']");
         assert_eq!(pieces.bytes(&variables).expect("bytes"), b"[\xc3\xbc0,\xc3\xbc1,\xc3\xbc2\xff\x00]");
-        assert!(pieces.string(&variables).is_err(), "0xff is no UTF-8");
+        assert!(pieces.string(&variables).is_err(), "0xff is not valid UTF-8");
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! `dayfly doctor`: whether a broker can carry a cluster, and what to do if not.
+//! `dayfly doctor`: checks that a RabbitMQ broker can run a cluster, and suggests a fix for each
+//! problem.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -84,13 +85,15 @@ fn fail(what: String, advice: &str) -> Check {
     Check { verdict: Verdict::Fail, what, advice: Some(advice.to_owned()) }
 }
 
-/// The least version whose queues do what is asked of them.
+/// The oldest RabbitMQ version that has the queue and stream features that Dayfly needs.
 const VERSION_MIN: (u32, u32) = (3, 10);
-/// A replica has one channel on each of its connections, and another one for a moment when it probes them.
+/// Channels needed per connection: one permanent channel, and a temporary one to probe the
+/// connection.
 const CHANNELS_MIN: u16 = 2;
-/// A longer heartbeat leaves a dead replica's messages with it for longer; a shorter one ends busy replicas.
+/// Recommended AMQP heartbeat interval in seconds. A longer one delays the redelivery of a dead
+/// replica's messages, and a shorter one disconnects busy replicas.
 const HEARTBEAT_S: std::ops::RangeInclusive<u16> = 5..=120;
-/// More waiting messages than this in a queue of the cluster are worth a word.
+/// A queue with more pending messages than this triggers a backlog warning.
 const WAITING_MANY: u32 = 1_000;
 
 pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
@@ -133,7 +136,7 @@ fn unreached(config: &AmqpConfig, error: &BrokerError) -> Check {
         BrokerError::Unreachable(reason) if reason.contains("takes no messages") => Some(
             "free memory or disk on the broker's machine, or raise its limits (vm_memory_high_watermark, disk_free_limit)",
         ),
-        // The reason names the limit.
+        // The error message already names the connection limit, so no advice is needed.
         BrokerError::Unreachable(reason) if reason.contains("takes no more connections") => None,
         BrokerError::Unreachable(_) => {
             Some("check that the broker is running, and that --broker has the right host and port")
@@ -144,11 +147,11 @@ fn unreached(config: &AmqpConfig, error: &BrokerError) -> Check {
         BrokerError::TakenOver => Some("stop the other replica that uses the same name"),
     };
     let said = match error {
-        // It can be reached.
+        // The broker is reachable but at a resource limit, so omit the "unreachable" wording.
         BrokerError::Unreachable(reason) if reason.contains("takes no ") => reason.clone(),
         other => other.to_string(),
     };
-    // What the engine says of the broker holds no password.
+    // The engine's error messages never contain the password, so only the URL needs masking.
     let what = format!("{}: {said}", masked(&config.url));
     Check { verdict: Verdict::Fail, what, advice: advice.map(str::to_owned) }
 }
@@ -242,7 +245,8 @@ fn leftover(found: &Found, cluster: &str) -> Check {
         return ok(format!("{name} exists"));
     };
     let what = format!("{name}: {messages} messages, {consumers} consumers");
-    // The log is there to keep messages, and is read by newcomers alone.
+    // The broker log retains messages by design, and only bootstrapping replicas read it, so a
+    // backlog is normal.
     if name.ends_with(".log") {
         return ok(what);
     }

@@ -1,4 +1,4 @@
-//! Logs: events of `tracing`, written to stderr as text or JSON. Standard output is for what a command is asked for.
+//! Sets up `tracing` logs on stderr, as text or JSON. Stdout is reserved for command output.
 
 use std::io;
 
@@ -11,22 +11,24 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::settings::Values;
 use crate::settings::table::{LOG_FORMAT, LOG_LEVEL};
 
-/// Begins to log as the settings say, at this level if they say none. To be called once.
+/// Installs the global logger, using `level` unless the settings specify a log level. Must be
+/// called only once.
 pub fn start(values: &Values, level: LevelFilter) {
     let level = values.text_given(&LOG_LEVEL).map_or(level, |word| match word.parse() {
         Ok(level) => level,
-        // The table of settings names the words that are levels.
-        Err(_) => unreachable!("{word} is no level"),
+        // The settings parser accepts only valid level names.
+        Err(_) => unreachable!("{word} is not a log level"),
     });
-    // What others log of their inner life is of use only to those who ask for everything.
+    // Dependencies log only errors, unless the level is `trace`.
     let others = if level == LevelFilter::TRACE { level } else { level.min(LevelFilter::ERROR) };
-    // What it calls an error is a link that broke, which the replica tells and mends.
-    // At `trace` it writes what it sends, the password among it.
+    // Silence lapin, whose errors are lost connections that the replica already logs and recovers
+    // from. Never enable its `trace` level, which logs outgoing data including the password.
     let amqp = if level == LevelFilter::TRACE { LevelFilter::DEBUG } else { LevelFilter::OFF };
     let targets = Targets::new()
         .with_default(others)
         .with_target("lapin", amqp)
-        // At `trace` it writes the paths and headers of the calls of triggers.
+        // At `trace`, ureq would log the paths and headers of trigger webhooks, which may be
+        // secret.
         .with_target("ureq", LevelFilter::OFF)
         .with_target("dayfly", level)
         .with_target("dayfly_engine", level);

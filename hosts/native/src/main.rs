@@ -1,7 +1,7 @@
-//! The program `dayfly`: local clusters of replicas, and a client for any cluster.
+//! The `dayfly` binary, which runs replicas and local clusters, and is a client for any cluster.
 //!
-//! This file knows the commands and nothing else. Every command is a struct of arguments and a function, which returns
-//! the exit code or the error that this file prints; what an error's exit code is, the error knows.
+//! This file only dispatches subcommands. Each consists of an argument struct and a function.
+//! `main` prints the error of a failed command and derives the exit code from the error's type.
 
 use std::io;
 use std::process::ExitCode;
@@ -105,9 +105,9 @@ enum Command {
     Man(ManArgs),
 }
 
-/// Those that say no more than that all is done have the exit code 0.
+/// Runs a subcommand. Commands that return `()` exit with code 0 on success.
 fn run(command: Command) -> anyhow::Result<ExitCode> {
-    // These two report them through their logger, which may write JSON.
+    // `up` and `node` report these warnings through their logger, which may write JSON.
     if !matches!(command, Command::Up(_) | Command::Node(_)) {
         settings::warnings().iter().for_each(|warning| eprintln!("dayfly: {warning}"));
     }
@@ -141,7 +141,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 fn main() -> ExitCode {
     run(Program::parse().command).unwrap_or_else(|error| {
-        // Whoever reads our output has had enough of it (`dayfly keys | head`): that is no failure.
+        // A closed stdout, as in `dayfly keys | head`, is not an error.
         let hung_up = |cause: &io::Error| cause.kind() == io::ErrorKind::BrokenPipe;
         if error.downcast_ref::<io::Error>().is_some_and(hung_up) {
             return ExitCode::SUCCESS;

@@ -1,4 +1,5 @@
-//! `dayfly completions` and `dayfly man`: the help of the commands in the forms that shells and `man` read.
+//! `dayfly completions` and `dayfly man`: generate shell completions and man pages from the command
+//! definitions.
 
 use std::fs;
 use std::io::{Write, stdout};
@@ -26,7 +27,7 @@ pub struct ManArgs {
 }
 
 pub fn completions(args: &CompletionsArgs, mut program: Command) -> Result<()> {
-    // The generator panics if it cannot write, as into a closed pipe.
+    // Generate into a buffer, because `clap_complete` panics on write errors such as a closed pipe.
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut program, "dayfly", &mut script);
     Ok(stdout().write_all(&script)?)

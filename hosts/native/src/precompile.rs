@@ -1,4 +1,5 @@
-//! `dayfly precompile`: the replica component as machine code, for a host that has no compiler.
+//! `dayfly precompile`: compiles the replica component ahead of time, for hosts that have no
+//! compiler.
 
 use std::fs;
 use std::path::PathBuf;
@@ -39,7 +40,7 @@ pub struct PrecompileArgs {
     folder: PathBuf,
 }
 
-/// Processors, by the names that AWS gives them.
+/// The target CPU architectures, named as in AWS Lambda.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Processor {
     /// 64-bit x86 with AVX2
@@ -54,7 +55,8 @@ pub fn run(args: &PrecompileArgs) -> anyhow::Result<()> {
         Processor::X86_64 => Target::X86_64,
         Processor::Arm64 => Target::Arm64,
     };
-    // Of the limits only how memories are laid out matters, which is alike for all hosts of fewer than 16,000 replicas.
+    // The limits affect only the memory layout, which is the same for every host with fewer than
+    // 16,000 replicas, so the defaults suffice.
     let artefact = Runtime::precompile(COMPONENT, Limits::default(), target)?;
     let unwritten = |file: &str| format!("cannot write {}", args.folder.join(file).display());
     fs::create_dir_all(&args.folder).with_context(|| unwritten(""))?;

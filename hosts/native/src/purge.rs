@@ -1,4 +1,4 @@
-//! `dayfly purge`: removes what a cluster left on its broker, after asking.
+//! `dayfly purge`: deletes a cluster's queues and exchange from the broker, after confirmation.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::process::ExitCode;
@@ -71,7 +71,7 @@ const MANAGEMENT_BYTES_MAX: u64 = 64 << 20;
 pub fn run(args: &PurgeArgs) -> anyhow::Result<ExitCode> {
     let values = crate::settings::load(&args.given)?;
     let config = replica::amqp_needed(&values)?;
-    // Before anything is looked at: a program that cannot answer is told at once.
+    // Fail before contacting the broker if the confirmation prompt cannot be shown.
     let reason =
         "cannot prompt for confirmation because standard input is not a terminal: pass --yes to skip the prompt";
     ensure!(args.yes || io::stdin().is_terminal(), Failure::Usage(reason.to_owned()));
@@ -145,10 +145,10 @@ fn report(removed: &[Found], json: bool) -> io::Result<()> {
 }
 
 struct Management {
-    /// Without user and password.
+    /// Base URL of the management API, without credentials.
     base: String,
     authorization: String,
-    /// Percent-encoded.
+    /// The percent-encoded name of the RabbitMQ virtual host.
     vhost: String,
 }
 
@@ -174,7 +174,7 @@ impl Management {
         })
     }
 
-    /// The names of the replicas that have an inbox, and how many consume it.
+    /// Lists the cluster's inboxes as pairs of replica name and consumer count.
     fn inboxes(&self, cluster: &str) -> Result<Vec<(String, u64)>, Failure> {
         let url = format!("{}/api/queues/{}?columns=name,consumers", self.base, self.vhost);
         let failed = |reason: String| Failure::NoAnswer { url: self.base.clone(), reason };
@@ -215,13 +215,13 @@ mod tests {
     #[test]
     fn the_management_plug_in_is_asked_as_the_broker_is() {
         let broker = AmqpConfig::new("amqp://me:p%40ss@h:1/v%2Fh", "c");
-        let management = Management::new("http://m:15672/", &broker).expect("it is well");
+        let management = Management::new("http://m:15672/", &broker).expect("valid URL");
         assert_eq!(management.base, "http://m:15672");
         assert_eq!(management.vhost, "v%2Fh");
         assert_eq!(management.authorization, "Basic bWU6cEBzcw==");
-        let own = Management::new("http://a:b@m:1", &AmqpConfig::new("amqp://h", "c")).expect("it is well");
+        let own = Management::new("http://a:b@m:1", &AmqpConfig::new("amqp://h", "c")).expect("valid URL");
         assert_eq!((own.authorization.as_str(), own.vhost.as_str()), ("Basic YTpi", "%2F"));
-        let asked = Management::new("http://m", &AmqpConfig::new("amqp://h/v?heartbeat=9", "c")).expect("it is well");
+        let asked = Management::new("http://m", &AmqpConfig::new("amqp://h/v?heartbeat=9", "c")).expect("valid URL");
         assert_eq!(asked.vhost, "v");
         for wrong in ["https://m", "m:15672", "http://", "http://a:%zz@m", "http://m:156720"] {
             assert!(Management::new(wrong, &broker).is_err(), "{wrong}");

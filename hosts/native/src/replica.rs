@@ -1,4 +1,5 @@
-//! What the settings say of every replica, in a cluster of one process and in one of many.
+//! Builds the replica, runtime and broker configuration from the settings. Shared by `dayfly up`
+//! and `dayfly node`.
 
 use std::io;
 use std::path::PathBuf;
@@ -27,14 +28,14 @@ use crate::settings::table::{
 };
 use crate::settings::{SettingError, Values};
 
-/// For how long writes are gathered whose answers do not wait for the broker: a frame costs it and the replica as much as dozens
-/// of answers.
+/// Default write batching delay when responses do not wait for the broker (`confirm=local`).
+/// Batching pays off because one frame costs as much as dozens of responses.
 const UNAWAITED_BURST_MS: u32 = 20;
 const LEASE_SECONDS_MIN: f64 = 1.0;
-/// How long what still runs has to end with the process.
+/// How long remaining tasks get to finish when a tokio runtime shuts down.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
 
-/// The component's configuration, but for what tells replicas apart.
+/// Builds the component configuration that all replicas share, without a name, region or zone.
 pub fn config(values: &Values) -> Result<Config, SettingError> {
     let mut config = Config::from(&ReplicaSettings::new(values)?);
     if confirm(values) == Confirm::Stored && values.text_given(&DATA).is_none() {
@@ -55,7 +56,8 @@ fn key_limits(values: &Values) -> KeyLimits {
     KeyLimits { window_ms: 1_000 * values.number(&IDEMPOTENCY_SECONDS), budget_bytes }
 }
 
-/// Compiles the component, for instances with the keys of the settings. One more than the limits say checks tokens.
+/// Compiles the component and configures it with the token and cluster keys. Reserves one instance
+/// beyond `limits` for checking access tokens.
 pub fn runtime(values: &Values, limits: Limits) -> anyhow::Result<Runtime> {
     let [token_keys, cluster_keys] = [&TOKEN_KEYS, &CLUSTER_KEYS].map(|keys| values.secret_given(keys).cloned());
     let keys = Keys { cluster: values.text(&CLUSTER).to_owned(), token_keys, cluster_keys };
@@ -64,7 +66,8 @@ pub fn runtime(values: &Values, limits: Limits) -> anyhow::Result<Runtime> {
     runtime.with_keys(keys).map_err(anyhow::Error::msg)
 }
 
-/// A warning if other machines can connect, and need no token.
+/// Returns a warning if the server listens on a non-loopback address without requiring access
+/// tokens.
 pub fn open_to_all(values: &Values) -> Option<String> {
     let address = values.address(&LISTEN);
     let is_open = !address.ip().is_loopback() && values.secret_given(&TOKEN_KEYS).is_none();
@@ -72,7 +75,7 @@ pub fn open_to_all(values: &Values) -> Option<String> {
         .then(|| format!("without --token-keys, anyone who can reach {address} can read, change and delete all data"))
 }
 
-/// How a standing replica is run, without a name and without stored state.
+/// Builds the options for an always-awake replica, without a name or a checkpoint store.
 pub fn options(values: &Values, config: Config) -> ReplicaOptions {
     let mut options = ReplicaOptions::standing(config);
     options.confirm = confirm(values);
@@ -83,12 +86,12 @@ pub fn options(values: &Values, config: Config) -> ReplicaOptions {
     options
 }
 
-/// The folder of --data, if that names one.
+/// Returns the value of `--data` if it is a directory rather than a bucket URL.
 pub fn folder(values: &Values) -> Option<&str> {
     values.text_given(&DATA).filter(|data| !Bucket::is_url(data))
 }
 
-/// The startup notice for settings under which nothing is persisted, or `None` if something is.
+/// Returns the startup warning that data is held only in memory, or `None` if it is persisted.
 pub fn memory_only_notice(values: &Values) -> Option<&'static str> {
     match (values.text_given(&DATA), values.text_given(&BROKER)) {
         (Some(_), _) => None,
@@ -97,12 +100,14 @@ pub fn memory_only_notice(values: &Values) -> Option<&'static str> {
             "data is in memory only and is lost when the last replica stops, unless another replica stores it; \
              use --data or --broker-log to keep it",
         ),
-        // The in-process broker keeps its log in memory too.
+        // The in-process broker's log is also in memory, so `--broker-log` does not persist data
+        // here.
         (None, None) => Some("data is in memory only and is lost when this process stops; use --data to keep it"),
     }
 }
 
-/// The bucket of --data, if that names one, after a trial of it. Blocks.
+/// Opens the bucket if `--data` is a bucket URL, and verifies access to it. Blocks during the
+/// check.
 pub fn bucket(values: &Values) -> anyhow::Result<Option<Arc<dyn Objects>>> {
     let Some(url) = values.text_given(&DATA).filter(|data| Bucket::is_url(data)) else { return Ok(None) };
     let bucket = Bucket::open(url, values.text(&CLUSTER)).map_err(|reason| values.reject(&DATA, &reason))?;
@@ -110,7 +115,7 @@ pub fn bucket(values: &Values) -> anyhow::Result<Option<Arc<dyn Objects>>> {
     Ok(Some(Arc::new(bucket)))
 }
 
-/// Where HTTP is served, with its URL.
+/// Binds the HTTP listener, and returns it together with its URL.
 pub async fn listen(values: &Values) -> anyhow::Result<(TcpListener, String)> {
     let address = values.address(&LISTEN);
     if let Some(warning) = open_to_all(values) {
@@ -123,8 +128,9 @@ pub async fn listen(values: &Values) -> anyhow::Result<(TcpListener, String)> {
     Ok((listener, url))
 }
 
-/// Runs something on the threads of sockets, and gives it those of replicas: each have their own, so that no replica's long call
-/// keeps a connection waiting. Without a number there are as many as processors.
+/// Runs `run` on a tokio runtime for HTTP, and passes it the handle of a second runtime for
+/// replicas. The separation keeps a long replica call from stalling connections. Each thread count
+/// defaults to the number of CPUs.
 pub fn run_on_threads<F: Future<Output = anyhow::Result<()>>>(
     replicas: Option<usize>,
     sockets: Option<usize>,
@@ -142,7 +148,8 @@ pub fn run_on_threads<F: Future<Output = anyhow::Result<()>>>(
     ended
 }
 
-/// The same with one thread for both. Handing each request to another thread takes a quarter of its processor time.
+/// Runs `run` on a single-threaded runtime that HTTP and replicas share. This avoids passing each
+/// request between threads, which costs a quarter of its CPU time.
 pub fn run_on_this_thread<F: Future<Output = anyhow::Result<()>>>(run: impl FnOnce(Handle) -> F) -> anyhow::Result<()> {
     let both = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ended = both.block_on(run(both.handle().clone()));
@@ -152,17 +159,18 @@ pub fn run_on_this_thread<F: Future<Output = anyhow::Result<()>>>(run: impl FnOn
 
 pub fn strangers(values: &Values, listener: &TcpListener) -> io::Result<Strangers> {
     let list = |setting| values.list_given(setting).unwrap_or_default().to_vec();
-    // Only this machine can connect there, so other names are a trick.
+    // Only local clients can reach a loopback address, so an unknown `Host` header indicates DNS
+    // rebinding.
     let only_by_own_names = listener.local_addr()?.ip().is_loopback();
     Ok(Strangers { origins: list(&ALLOW_ORIGIN), hosts: list(&ALLOW_HOST), only_by_own_names })
 }
 
 fn confirm(values: &Values) -> Confirm {
-    Confirm::of_word(values.text(&CONFIRM)).expect("the table has the same words")
+    Confirm::of_word(values.text(&CONFIRM)).expect("the settings parser accepts only valid values")
 }
 
-/// Whether a write waits only while others are written. Whoever says for how long writes are gathered wants
-/// few messages.
+/// Returns whether write batching is adaptive, delaying a write only while others are in flight.
+/// Setting `--burst-ms` selects a fixed delay instead, for fewer messages.
 fn is_prompt(values: &Values) -> bool {
     !values.is_given(&BURST_MS)
 }
@@ -182,7 +190,7 @@ pub enum Brokerage {
 }
 
 impl Brokerage {
-    /// What the settings say; none is the one within this process.
+    /// Selects RabbitMQ if `--broker` is set, and the in-process broker otherwise.
     pub fn of(values: &Values) -> Self {
         let inbox_bytes = values.number(&INBOX_MIB) << 20;
         match amqp(values) {
@@ -194,7 +202,7 @@ impl Brokerage {
         }
     }
 
-    /// Makes it usable. Nothing is connected before a replica is.
+    /// Creates the broker handle. No connection is opened until a replica starts.
     pub fn connect(self) -> Result<Arc<dyn Broker>, BrokerError> {
         match self {
             Self::Bus(config) => Ok(Arc::new(Bus::new(config))),
@@ -202,26 +210,28 @@ impl Brokerage {
         }
     }
 
-    /// Whether nobody outside this process can be there.
+    /// Returns whether the broker is in-process, so that no other process can join the cluster.
     pub fn is_private(&self) -> bool {
         matches!(self, Self::Bus(_))
     }
 }
 
-/// How RabbitMQ is reached, if the settings name one; its bounds are the usual ones.
+/// Returns the RabbitMQ connection settings with default limits, or `None` if `--broker` is not
+/// set.
 pub fn amqp(values: &Values) -> Option<AmqpConfig> {
     let url = values.text_given(&BROKER)?;
     let ca_file = values.text_given(&CA_FILE).map(PathBuf::from);
     Some(AmqpConfig { ca_file, ..AmqpConfig::new(url, values.text(&CLUSTER)) })
 }
 
-/// With the log and the type of queues that the settings ask for.
+/// Applies the configured broker log size and queue type to `config`.
 pub fn bounded(values: &Values, config: AmqpConfig) -> AmqpConfig {
-    let queue_type = QueueType::of_word(values.text(&QUEUE_TYPE)).expect("the table has the same words");
+    let queue_type =
+        QueueType::of_word(values.text(&QUEUE_TYPE)).expect("the settings parser accepts only valid values");
     AmqpConfig { log_bytes: log_mib(values) << 20, queue_type, ..config }
 }
 
-/// As [`amqp`], for commands that are of no use without.
+/// Like [`amqp`], but returns a usage error if no broker is configured.
 pub fn amqp_needed(values: &Values) -> Result<AmqpConfig, Failure> {
     let missing = "no broker is configured: pass --broker amqp://USER:PASSWORD@HOST, or set DAYFLY_BROKER or \
         `broker` in dayfly.toml";

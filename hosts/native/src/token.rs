@@ -1,4 +1,4 @@
-//! `dayfly token`: makes keys and access tokens, and explains tokens.
+//! `dayfly token`: generates keys, issues access tokens, and shows what a token permits.
 
 use std::io::{self, Write};
 use std::time::Duration;

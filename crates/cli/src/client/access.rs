@@ -1,4 +1,5 @@
-//! What it takes to reach a deployment: a token, headers, AWS's signature, trusted certificates.
+//! Authentication and TLS options for requests to a deployment: access token, extra headers, AWS
+//! request signing and trusted certificates.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -34,7 +35,8 @@ pub struct AccessArgs {
 }
 
 impl AccessArgs {
-    /// Checks the arguments, for requests to these URLs.
+    /// Validates the options. With `--aws-iam`, also verifies that a request to each of `urls` can
+    /// be signed.
     pub fn check<'u>(&self, urls: impl IntoIterator<Item = &'u str>) -> Result<Access, Failure> {
         let wrong = |flag: &'static str| move |why: String| Failure::Usage(format!("{flag}: {why}"));
         let headers: Result<Vec<_>, _> = self.header.iter().map(|line| header(line.expose())).collect();
@@ -62,7 +64,7 @@ impl AccessArgs {
     }
 }
 
-/// The checked arguments.
+/// Validated authentication and TLS options, ready to be applied to requests.
 #[derive(Clone, Debug)]
 pub struct Access {
     headers: Vec<(HeaderName, HeaderValue)>,
@@ -71,7 +73,8 @@ pub struct Access {
 }
 
 impl Access {
-    /// Adds the headers and the signature to a request with this body.
+    /// Adds the configured headers to `request` and, with `--aws-iam`, signs it together with
+    /// `body`.
     pub fn authorize(&self, request: Builder, body: &[u8]) -> Result<Builder, String> {
         let request = self.headers.iter().fold(request, |request, (name, value)| request.header(name, value));
         let Some(region) = &self.aws_iam else { return Ok(request) };
@@ -83,12 +86,12 @@ impl Access {
     }
 }
 
-/// A text without what a file adds to it.
+/// Strips the byte-order mark and surrounding whitespace that text read from a file may have.
 fn bare(text: &str) -> &str {
     text.trim_start_matches('\u{feff}').trim()
 }
 
-/// An error does not repeat the line, which may hold a secret.
+/// Parses `NAME: VALUE`. Errors never include the input, because it may contain a secret.
 fn header(line: &str) -> Result<(HeaderName, HeaderValue), String> {
     let (name, value) = line.split_once(':').ok_or("expected NAME: VALUE")?;
     let (Ok(name), Ok(mut value)) = (bare(name).parse(), value.trim().parse::<HeaderValue>()) else {

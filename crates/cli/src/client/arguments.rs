@@ -1,4 +1,4 @@
-//! The arguments that the commands of the client share.
+//! Command-line arguments and value parsers shared by the client commands.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use clap::Args;
 use super::access::AccessArgs;
 use super::url;
 
-/// Where the cluster is, and how long to wait for it.
+/// Connection options: the cluster's URL, the target replica, the timeout and credentials.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Cluster")]
 pub struct ClusterArgs {
@@ -27,7 +27,7 @@ pub struct ClusterArgs {
     pub access: AccessArgs,
 }
 
-/// Whom to ask, and what whoever answers must have seen.
+/// Connection options, plus a session token whose writes the responding replica must have seen.
 #[derive(Clone, Debug, Args)]
 pub struct AskArgs {
     /// Require a replica that has seen the writes of this session token (from `update
@@ -39,7 +39,7 @@ pub struct AskArgs {
     pub cluster: ClusterArgs,
 }
 
-/// The context of a write.
+/// Options for passing and printing the session token of a write.
 #[derive(Clone, Debug, Default, Args)]
 pub struct ContextArgs {
     /// Session token of your earlier writes, to merge into the token of this write
@@ -58,7 +58,8 @@ pub fn seconds(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Reads a time: seconds, or a number with s, m or h; a second to a year.
+/// Parses a duration between one second and one year: a number with an optional `s`, `m` or `h`
+/// suffix, in seconds by default.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let (number, unit_s) = match text.chars().last() {
         Some('s') => (&text[..text.len() - 1], 1.0),
@@ -72,7 +73,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Checks that a token can stand in a header; what it means, only replicas know.
+/// Checks that a session token is a valid header value. Its content is opaque to the client.
 fn token(text: &str) -> Result<String, String> {
     let fits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
     if fits { Ok(text.to_owned()) } else { Err("expected a session token, as printed by --show-context".to_owned()) }

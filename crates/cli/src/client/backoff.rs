@@ -1,4 +1,4 @@
-//! How long to wait before a request is tried again.
+//! Exponential backoff with a deadline, for retrying HTTP requests.
 
 use std::time::{Duration, Instant};
 
@@ -10,18 +10,20 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Pauses from 10 ms to 1 s, for so long in all.
+    /// Creates a backoff whose delay doubles from 10 ms to 1 s, and which expires at `deadline`.
     pub fn until(deadline: Instant) -> Self {
         Self { next: Duration::from_millis(10), longest: Duration::from_secs(1), deadline }
     }
 
-    /// Moves the deadline: what took so long is not to count.
+    /// Extends the deadline, to exclude time that was not spent retrying.
     pub fn postpone(&mut self, by: Duration) {
         self.deadline += by;
     }
 
-    /// The next pause, never beyond the deadline; none once that has come. `at_least` is what the server asked for
-    /// (`retry-after`), cut to the longest pause: another replica may be ready sooner.
+    /// Returns the next delay, clamped to the deadline, or `None` once the deadline has passed.
+    ///
+    /// `at_least` is the server's `retry-after` value. It is capped at the maximum delay, because
+    /// another replica may be ready sooner.
     pub fn pause(&mut self, now: Instant, at_least: Option<Duration>) -> Option<Duration> {
         let left = self.deadline.checked_duration_since(now).filter(|left| !left.is_zero())?;
         let pause = self.next.max(at_least.unwrap_or_default()).min(self.longest).min(left);

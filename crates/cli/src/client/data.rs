@@ -1,4 +1,4 @@
-//! `dayfly get`, `update` and `delete`: one key.
+//! `dayfly get`, `update` and `delete`, the commands that operate on a single key.
 
 use std::borrow::Cow;
 use std::io::{self, Write};
@@ -95,7 +95,7 @@ pub struct GetArgs {
     read: ReadArgs,
 }
 
-/// What reads of keys and views have in common.
+/// Options shared by `get` and `view get`.
 #[derive(Debug, Args)]
 pub struct ReadArgs {
     /// Wait up to this many whole seconds for the key or view to exist, or to reach --until
@@ -146,7 +146,7 @@ pub struct DeleteArgs {
     write: WriteArgs,
 }
 
-/// What changes have in common.
+/// Options shared by all commands that write.
 #[derive(Debug, Args)]
 pub struct WriteArgs {
     #[command(flatten)]
@@ -176,7 +176,8 @@ struct PrintArgs {
     json: bool,
 }
 
-/// Reads the name of a key, view or trigger. An empty one would be another path.
+/// Validates the name of a key, view or trigger. An empty name is rejected because the request
+/// would go to a different route.
 pub fn key_name(text: &str) -> Result<String, String> {
     if (1..=1024).contains(&text.len()) {
         Ok(text.to_owned())
@@ -185,10 +186,10 @@ pub fn key_name(text: &str) -> Result<String, String> {
     }
 }
 
-/// The tag of a key that does not exist (docs/reference/http-api.md).
+/// The `ETag` of a key that does not exist (see docs/reference/http-api.md).
 const ABSENT: &str = "\"absent\"";
 
-/// Reads how long something lasts, as JSON.
+/// Parses `--expires-in` into the JSON value of `expires_in`: seconds, or `null` for `never`.
 fn expires_in(text: &str) -> Result<String, String> {
     match text.parse::<f64>() {
         _ if text == "never" => Ok("null".to_owned()),
@@ -204,7 +205,7 @@ impl KeyArgs {
 }
 
 impl WriteArgs {
-    /// Makes a change whose answer has no body. With `--json`, `done` is printed in its place.
+    /// Sends a write whose response has no body. With `--json`, prints `done` as the result.
     pub fn change(&self, method: &'static str, path: &str, body: Option<&str>, done: &Value) -> anyhow::Result<()> {
         let (_, context) = self.send(&Server::new(&self.ask.cluster)?, method, path, body)?;
         let mut out = io::stdout().lock();
@@ -216,7 +217,7 @@ impl WriteArgs {
         Ok(())
     }
 
-    /// Gives the answer, and the token of the write if that is to be printed.
+    /// Sends a write and returns the response, plus its session token if `--show-context` is set.
     fn send(
         &self,
         server: &Server,
@@ -240,7 +241,7 @@ pub fn get(args: &GetArgs) -> anyhow::Result<()> {
     read(&args.key.path(), &args.read)
 }
 
-/// Prints the value of the key or view at a path.
+/// Reads the key or view at `path` and prints its value.
 pub fn read(path: &str, args: &ReadArgs) -> anyhow::Result<()> {
     let wait = args.wait.map(Duration::from_secs);
     let cluster = &args.ask.cluster;
@@ -250,7 +251,8 @@ pub fn read(path: &str, args: &ReadArgs) -> anyhow::Result<()> {
     let outcome = match server.ask_patiently(ask, false) {
         Err(Failure::Refused(absent)) if absent.status == 404 && wait.is_some() => {
             match server.ask_patiently(Ask { unless: Some(ABSENT), ..ask }, false) {
-                // It still does not exist.
+                // 304 Not Modified: the key was not created during the wait, so report the original
+                // 404.
                 Err(Failure::Refused(refusal)) if refusal.status == 304 => return Err(Failure::Refused(absent).into()),
                 outcome => outcome,
             }
@@ -278,7 +280,8 @@ pub fn update(args: &UpdateArgs) -> anyhow::Result<()> {
         None => operation,
     };
     let (answer, token) = args.write.send(&server, "POST", &args.key.path(), Some(&operation))?;
-    // The write is applied, whatever becomes of the further pages.
+    // The write has been applied. If fetching the remaining pages fails, the error must not suggest
+    // a retry.
     let body = paging::complete(&server, &args.key.path(), answer.context.as_deref(), &answer);
     let body = body.map_err(|failure| Failure::Unanswered(failure.to_string()))?;
     print(&answer, &body, args.write.print.json, token.as_deref())
@@ -292,12 +295,12 @@ pub fn delete(args: &DeleteArgs) -> anyhow::Result<()> {
 
 #[derive(Deserialize)]
 struct Keyed<'a> {
-    /// A view has none.
+    /// The key's data type. Empty for a view.
     #[serde(rename = "type", borrow, default)]
     type_name: Cow<'a, str>,
     #[serde(borrow)]
     value: Exact<'a>,
-    /// Of a `bcounter`.
+    /// For a `bcounter`, the amount that is leased to dead or stalled replicas.
     locked: Option<u64>,
 }
 
@@ -323,7 +326,8 @@ fn print(answer: &Answer, body: &str, json: bool, context: Option<&str>) -> anyh
     Ok(())
 }
 
-/// Prints a value for people: what holds several values line by line, maps over several lines, all else on one.
+/// Prints a value in human-readable form: one element per line for sets, `mvregister`s and view
+/// rows, indented JSON for maps and pairs, and a single line for other types.
 fn print_value(out: &mut impl Write, keyed: &Keyed<'_>) -> io::Result<()> {
     match (&*keyed.type_name, keyed.value.elements()) {
         ("gset" | "orset" | "rwset" | "twopset" | "mvregister" | "", Some(elements)) => {
@@ -334,7 +338,7 @@ fn print_value(out: &mut impl Write, keyed: &Keyed<'_>) -> io::Result<()> {
     }
 }
 
-/// A JSON object with one more member. The text is kept as it came, so that no number changes on the way.
+/// Appends a field to a JSON object. Edits the text directly, because parsing could round numbers.
 fn with_member(object: &str, name: &str, json: &str) -> String {
     let open = object.trim_end().strip_suffix('}');
     open.map_or_else(|| object.to_owned(), |open| format!("{open},\"{name}\":{json}}}"))
@@ -352,7 +356,8 @@ mod tests {
     fn printed(type_name: &str, json: &str) -> String {
         let mut out = Vec::new();
         let value = serde_json::from_str(json).expect("JSON");
-        print_value(&mut out, &Keyed { type_name: type_name.into(), value, locked: None }).expect("a vector takes all");
+        print_value(&mut out, &Keyed { type_name: type_name.into(), value, locked: None })
+            .expect("writing to a Vec cannot fail");
         String::from_utf8(out).expect("UTF-8")
     }
 

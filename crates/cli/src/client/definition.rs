@@ -1,4 +1,4 @@
-//! What the commands for views and triggers share: a name, and a definition in JSON.
+//! The `define` and `delete` subcommands shared by `dayfly view` and `dayfly trigger`.
 
 use std::io;
 
@@ -38,7 +38,7 @@ pub struct RemoveArgs {
 }
 
 impl Named {
-    /// `kind` is `view` or `trigger`, here and below.
+    /// Returns the API path of this view or trigger. `kind` is `"view"` or `"trigger"`.
     pub fn path(&self, kind: &str) -> String {
         format!("/v1/{kind}s/{}", path::segment(&self.name))
     }

@@ -1,4 +1,5 @@
-//! JSON values that are printed with the numbers that came: reading them into `Value` would round them to 64 bits.
+//! JSON wrappers that preserve numbers exactly. Parsing into `serde_json::Value` would round them
+//! to 64 bits.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,7 +28,8 @@ impl Exact<'_> {
     }
 }
 
-/// Written anew, so that a formatter can indent it and white space within it does not count.
+/// Re-serializes arrays and objects element by element, so that the formatter controls their
+/// whitespace. Scalars are copied verbatim.
 impl Serialize for Exact<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let json = self.0.get();
@@ -42,7 +44,7 @@ impl Serialize for Exact<'_> {
     }
 }
 
-/// An object's members in their order, also those that stand twice.
+/// The fields of a JSON object in their original order, including duplicates.
 pub struct Members<'a>(pub Vec<(String, &'a RawValue)>);
 
 impl<'de> Deserialize<'de> for Members<'de> {

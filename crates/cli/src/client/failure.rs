@@ -1,51 +1,53 @@
-//! Why a command failed, and with which exit code.
+//! Errors of the `dayfly` commands, and their mapping to exit codes.
 
 use super::refusal::Refusal;
 
-/// An error whose exit code is promised to scripts.
-#[expect(missing_docs, reason = "`url` and `reason` need no words")]
+/// A command error with a documented exit code that scripts can rely on.
+#[expect(missing_docs, reason = "`url` and `reason` are self-explanatory")]
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// The arguments make no sense; nothing was sent.
+    /// The arguments are invalid. No request was sent.
     #[error("{0}")]
     Usage(String),
-    /// No connection came about, so nothing was done.
+    /// The connection could not be established, so no request was sent.
     #[error("cannot connect to {url}: start a cluster with `dayfly up`, or set --url ({reason})")]
     Unreachable { url: String, reason: String },
-    /// The answer to a request that changes nothing did not come.
+    /// A read-only request received no response.
     #[error("no response from {url}: {reason}; nothing was changed")]
     NoAnswer { url: String, reason: String },
-    /// A write was sent, and whether it is applied is not known.
+    /// A write was sent, but the client cannot determine whether it was applied.
     #[error("the write was sent, but may or may not have been applied: {0}. Read the data before you retry")]
     InDoubt(String),
-    /// The cluster refused and changed nothing.
+    /// The cluster rejected the request without changing any data.
     #[error("{0}")]
     Refused(Refusal),
-    /// The write is applied on one replica, which will send it again; the broker has not confirmed it yet.
+    /// One replica applied the write, but the broker has not confirmed it yet. The replica will
+    /// republish it.
     #[error("the write was applied on one replica, which will republish it to the broker; do not repeat it ({0})")]
     Unconfirmed(Refusal),
-    /// The write is applied; what came behind that in the answer is missing.
+    /// The write was applied, but the response body or session token could not be read.
     #[error("the write was applied, so do not repeat it, but its result could not be read: {0}")]
     Unanswered(String),
-    /// What answered does not answer as Dayfly does.
+    /// The response does not follow the Dayfly HTTP API.
     #[error("not a valid Dayfly response: {0}")]
     Foreign(String),
-    /// It was not done, since it would do harm; the text tells what to do.
+    /// The operation is unsafe or not permitted, and was not performed. The message explains how to
+    /// proceed.
     #[error("{0}")]
     Denied(String),
     /// The broker cannot be reached.
     #[error("{0} (run `dayfly doctor` for details)")]
     NoBroker(String),
-    /// The broker takes no replica, or not this one.
+    /// The broker rejected the connection, for example because of wrong credentials.
     #[error("{0} (run `dayfly doctor` for details)")]
     BrokerRefused(String),
-    /// Another replica took this one's name.
+    /// Another replica with the same name took over this replica's inbox.
     #[error("{0}")]
     TakenOver(String),
 }
 
 impl Failure {
-    /// As `dayfly --help` lists them.
+    /// Returns the process exit code for this error, as listed in `dayfly --help`.
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Refused(Refusal { code: Some(code), .. })

@@ -1,4 +1,4 @@
-//! `dayfly keys`, `members`, `view list` and `trigger list`: lists that come in pages.
+//! The paginated listings: `dayfly keys`, `members`, `view list` and `trigger list`.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -14,13 +14,13 @@ use super::server::Server;
 use super::table::Table;
 use super::{Failure, path, text};
 
-/// The most keys that the API gives at once.
+/// Maximum number of keys that the API returns per page.
 const KEYS_PAGE: u64 = 1000;
 
-/// How wide the column of types is, in characters: the longest is `maxregister`.
+/// Width of the TYPE column, which fits the longest type name, `maxregister`.
 const TYPE_CHARS: usize = 11;
 
-/// Stands for a value that a listing omits.
+/// Placeholder for a value that the server omits from a listing because of its size.
 const TOO_LARGE: &str = "(more than 4 MiB: use dayfly get)";
 
 const KEYS_HELP: &str = "\
@@ -92,7 +92,7 @@ pub struct MembersArgs {
     ask: AskArgs,
 }
 
-/// Of a list of views or triggers.
+/// Options of `view list` and `trigger list`.
 #[derive(Debug, Args)]
 pub struct ListArgs {
     /// Print JSON
@@ -103,7 +103,7 @@ pub struct ListArgs {
     ask: AskArgs,
 }
 
-/// An object whose values are the text that came: no number in them is rounded.
+/// One item of a listing. Field values are kept as raw JSON, so that numbers are not rounded.
 type Row = BTreeMap<String, Box<RawValue>>;
 
 /// Runs `dayfly keys`.
@@ -115,10 +115,10 @@ pub fn keys(args: &KeysArgs) -> anyhow::Result<()> {
     };
     let most = if args.all { u64::MAX } else { args.limit };
     let listing = Listing { ask: &args.ask, json: args.json, member, from: args.from.clone(), most };
-    // Padded here, so that it is as wide on every page.
+    // Each page is printed as a separate table, so pad to a fixed width to keep pages aligned.
     let type_cell = |row: &Row| format!("{:TYPE_CHARS$}", cell(row, "type"));
     let next = if args.values {
-        // A text keeps its quotes, so that it is not taken for a number.
+        // Print raw JSON, so that quotes distinguish strings from numbers.
         let value = |row: &Row| text::printable(row.get("value").map_or(TOO_LARGE, |value| value.get()));
         listing.print(path, ["TYPE", "KEY", "VALUE"], |row| [type_cell(row), cell(row, "key"), value(row)])?
     } else {
@@ -144,7 +144,8 @@ pub fn members(args: &MembersArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints all views or triggers, with a column for each of these members.
+/// Lists all views or triggers (`field` is `"views"` or `"triggers"`), showing the JSON fields in
+/// `columns`.
 pub fn definitions<const N: usize>(member: &'static str, columns: [&str; N], args: &ListArgs) -> anyhow::Result<()> {
     let path = |from, _| path::with_query(&format!("/v1/{member}"), &[("after", from)]);
     let listing = Listing { ask: &args.ask, json: args.json, member, from: None, most: u64::MAX };
@@ -156,15 +157,17 @@ pub fn definitions<const N: usize>(member: &'static str, columns: [&str; N], arg
 struct Listing<'a> {
     ask: &'a AskArgs,
     json: bool,
-    /// The member of the answers that has the rows.
+    /// Name of the response field that contains the rows.
     member: &'static str,
     from: Option<String>,
     most: u64,
 }
 
 impl Listing<'_> {
-    /// Prints it page by page, so that its length does not matter. `path` asks for the page behind one, of so many rows at most.
-    /// Gives where it would go on, if there is more.
+    /// Fetches and prints the listing one page at a time, so memory use is bounded. Returns the
+    /// cursor of the next page if rows remain.
+    ///
+    /// `path` builds the request path from a cursor and the maximum number of rows.
     fn print<const N: usize>(
         mut self,
         path: impl Fn(Option<String>, u64) -> String,
@@ -201,8 +204,10 @@ impl Listing<'_> {
         Ok(self.from)
     }
 
-    /// Asks for one page: its rows, and where the next begins. A list would never end if a page said that there is more, and was
-    /// empty or led to itself; so that is refused.
+    /// Fetches one page and returns its rows and the next cursor.
+    ///
+    /// Rejects a page that has a cursor but is empty or repeats the previous cursor, because the
+    /// listing would never terminate.
     fn page(&self, server: &Server, path: &str) -> anyhow::Result<(Vec<Row>, Option<String>)> {
         let answer = server.read(path, self.ask.after.as_deref())?;
         let whole: Row = serde_json::from_str(answer.text()?).unwrap_or_default();
@@ -221,18 +226,18 @@ impl Listing<'_> {
     }
 }
 
-/// A member of a row, if it is there and of this type.
+/// Deserializes a field of `row`. Returns `None` if it is missing or has another type.
 fn read<T: DeserializeOwned>(row: &Row, member: &str) -> Option<T> {
     serde_json::from_str(row.get(member)?.get()).ok()
 }
 
-/// A member of a row, made printable.
+/// Formats a field of `row` as a table cell, escaping control characters.
 fn cell(row: &Row, member: &str) -> String {
     let value = row.get(member).map_or("", |value| value.get());
     text::printable(&read::<String>(row, member).unwrap_or_else(|| value.to_owned()))
 }
 
-/// A time as seen from now: `in 12 s`, `3 min ago`.
+/// Formats a timestamp relative to `now_ms`, such as `in 12 s` or `3 min ago`.
 fn relative(time_ms: u64, now_ms: u64) -> String {
     let seconds = time_ms.abs_diff(now_ms) / 1000;
     let span = match seconds {

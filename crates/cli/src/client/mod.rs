@@ -1,4 +1,4 @@
-//! The client: commands that ask a cluster over HTTP and print what it answers.
+//! The HTTP client, and the commands that use it to query a cluster and print the responses.
 
 pub mod access;
 pub mod arguments;

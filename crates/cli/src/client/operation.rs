@@ -1,4 +1,5 @@
-//! One operation, from the words of a command line to the JSON of the API.
+//! Converts the arguments of `dayfly update`, such as `increment 3`, to an operation in the JSON
+//! format of the HTTP API.
 
 use serde::de::IgnoredAny;
 use serde_json::{Number, Value};
@@ -6,15 +7,17 @@ use serde_json::{Number, Value};
 use super::exact::Members;
 use super::text::printable;
 
-/// The operation as a JSON object, or what is wrong with the words. The words are
+/// Converts command-line arguments to a JSON operation, or returns a usage message. Accepts:
 ///
-/// - `increment [N]`, `decrement [N]` (one if absent), `add V…`, `remove V…`, `set V`, `enable`, `disable`, `unlock`, or
-/// - `update JSON` for a map, or
-/// - `fst` or `snd` for a pair, with a type and its operation, or with these as JSON, or
-/// - the JSON object itself.
+/// - `increment [N]` and `decrement [N]`, where `N` defaults to 1
+/// - `add V…`, `remove V…`, `set V`, `enable`, `disable` and `unlock`
+/// - `update JSON`, for a map
+/// - `fst` or `snd`, for a pair, followed by a type and its operation or by a JSON object
+/// - a complete operation as a JSON object
 ///
-/// A value is JSON if it parses as JSON, else text; with `as_text` it is always text. Numbers that could not be shown as they
-/// were typed are text: see [`is_respelt`]. The fields that a map removes are names, so they are always text.
+/// A value is sent as JSON if it parses as JSON and `as_text` is false, and as a string otherwise.
+/// Numbers that would not read back as typed (see [`is_respelt`]) and field names removed from a
+/// map are always strings.
 pub fn parse(type_name: &str, words: &[String], as_text: bool) -> Result<String, String> {
     let (verb, rest) = words.split_first().ok_or("missing operation, such as `increment 3`")?;
     if verb.trim_start().starts_with('{') {
@@ -30,12 +33,12 @@ pub fn parse(type_name: &str, words: &[String], as_text: bool) -> Result<String,
     let value = |word: &String| {
         let text = Value::from(word.as_str()).to_string();
         match is_json(word) && !as_text {
-            // It may have been added as a number, by its JSON.
+            // The element may have been added as a string or as a number, so remove both forms.
             true if is_respelt(type_name, word) && verb == "remove" && serde_json::from_str::<Number>(word).is_ok() => {
                 format!("{text},{word}")
             }
             true if is_respelt(type_name, word) => text,
-            // Unchanged, so that `1.0` and large numbers stay what they are.
+            // Pass the JSON through verbatim, to preserve `1.0` and large numbers.
             true => word.clone(),
             false => text,
         }
@@ -86,14 +89,15 @@ pub fn parse(type_name: &str, words: &[String], as_text: bool) -> Result<String,
     }
 }
 
-/// A whole number, also as spreadsheets write one: `3.0`.
+/// Parses an unsigned integer. Accepts a zero fraction such as `3.0`, which spreadsheets export.
 fn whole(word: &str) -> Option<u64> {
     let (number, fraction) = word.split_once('.').unwrap_or((word, "0"));
     let is_whole = !fraction.is_empty() && fraction.bytes().all(|digit| digit == b'0');
     number.parse().ok().filter(|_| is_whole)
 }
 
-/// The words that are numbers by JSON's grammar, and are sent as text all the same.
+/// Returns the arguments that are valid JSON numbers but are sent as strings, so that the caller
+/// can warn about them.
 pub fn numbers_as_text<'w>(type_name: &str, words: &'w [String], as_text: bool) -> Vec<&'w str> {
     match words {
         [verb, type_name, words @ ..] if matches!(verb.as_str(), "fst" | "snd") => {
@@ -106,8 +110,9 @@ pub fn numbers_as_text<'w>(type_name: &str, words: &'w [String], as_text: bool) 
     }
 }
 
-/// Whether a word that is JSON is a number that a key of this type could not show as it was typed: one that is too large,
-/// or in a set, which has one form for all equal numbers, one of another form.
+/// Returns whether the JSON value `word` is a number that would not read back as typed from a key
+/// of this type. That happens if it is out of range, or if a set would normalize it (`8.10`,
+/// `1e5`).
 fn is_respelt(type_name: &str, word: &str) -> bool {
     let is_number = word.trim_start().starts_with(|first: char| first == '-' || first.is_ascii_digit());
     if !is_number || matches!(type_name, "maxregister" | "minregister") {
@@ -123,7 +128,7 @@ fn is_json(text: &str) -> bool {
 }
 
 fn raw(text: &str) -> Result<String, String> {
-    // These say how long it lasts, beside the operation.
+    // Expiry fields accompany the operation and do not count as a second one.
     let is_operation = |(name, _): &&(String, _)| !matches!(&**name, "expires_in" | "expires_at");
     match serde_json::from_str::<Members<'_>>(text).map(|Members(members)| members.iter().filter(is_operation).count())
     {
@@ -151,7 +156,7 @@ mod tests {
             ("pncounter", &["decrement", "0"], r#"{"decrement":0}"#),
             (
                 "orset",
-                &["add", "a", "7", "\"7\"", "null", "[1, 2]", "two words"], // the last is no JSON
+                &["add", "a", "7", "\"7\"", "null", "[1, 2]", "two words"], // The last argument is not valid JSON.
                 r#"{"add":["a",7,"7",null,[1, 2],"two words"]}"#,
             ),
             ("orset", &["remove", "a"], r#"{"remove":["a"]}"#),

@@ -6,7 +6,8 @@ use super::exact::Members;
 use super::server::{Answer, Server};
 use super::{Failure, path};
 
-/// Reads the pages that follow a response, and returns its body with the whole value.
+/// Fetches the pages that follow the response `first`, and returns a single body that contains the
+/// merged value.
 pub fn complete(server: &Server, key: &str, after: Option<&str>, first: &Answer) -> Result<String, Failure> {
     let mut bodies = vec![first.text()?.to_owned()];
     let mut cursor = next_of(first.text()?);
@@ -40,7 +41,8 @@ fn merge_bodies(bodies: &[String]) -> Option<String> {
     Some(format!(r#"{{"key":{key},"type":{type_name},"value":{}}}"#, merge(&values?)?))
 }
 
-/// Concatenates arrays and merges objects. It works on the text, so that no number is rounded.
+/// Concatenates JSON arrays and recursively merges objects. Operates on raw text, so that numbers
+/// are not rounded.
 fn merge(values: &[&RawValue]) -> Option<String> {
     match values {
         [only] => Some(only.get().to_owned()),
@@ -54,7 +56,8 @@ fn merge(values: &[&RawValue]) -> Option<String> {
             for value in values {
                 members.extend(serde_json::from_str::<Members<'_>>(value.get()).ok()?.0);
             }
-            // Pages are in order, so the parts of one member are adjacent.
+            // Pages are sorted by field name, so the parts of a field that spans pages are
+            // adjacent.
             let merged = members.chunk_by(|one, other| one.0 == other.0).map(|parts| {
                 let value = merge(&parts.iter().map(|(_, value)| *value).collect::<Vec<_>>())?;
                 Some(format!("{}:{value}", serde_json::Value::from(parts[0].0.as_str())))

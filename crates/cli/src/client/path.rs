@@ -1,4 +1,4 @@
-//! Paths and queries, percent-encoded (RFC 3986).
+//! Builds percent-encoded (RFC 3986) request paths and query strings.
 
 use std::borrow::Cow;
 
@@ -6,9 +6,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_perc
 
 pub const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// One path segment or query value: everything is encoded but the unreserved characters, so that `/`, `?`, `%` and
-/// every byte beyond ASCII arrive as they were. The segments `.` and `..` are encoded too, because what stands between
-/// (a proxy) may resolve them.
+/// Percent-encodes a path segment or query value, leaving only unreserved characters as they are.
+/// The segments `.` and `..` are also encoded, because a proxy might resolve them as relative
+/// paths.
 pub fn segment(text: &str) -> String {
     match text {
         "." | ".." => text.replace('.', "%2E"),
@@ -16,7 +16,8 @@ pub fn segment(text: &str) -> String {
     }
 }
 
-/// What was encoded; none if a `%` is not followed by two digits, or it is no UTF-8.
+/// Percent-decodes `text`. Returns `None` if a `%` is not followed by two hex digits, or if the
+/// result is not valid UTF-8.
 pub fn decoded(text: &str) -> Option<String> {
     let is_escape = |behind: &str| behind.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     let is_sound = text.split('%').skip(1).all(is_escape);

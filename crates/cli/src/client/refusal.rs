@@ -1,4 +1,4 @@
-//! What an error answer says, and what became of the write that it answers.
+//! Parses HTTP error responses, and determines whether the failed write may have been applied.
 
 use std::fmt;
 
@@ -8,32 +8,34 @@ use super::text;
 
 const FOREIGN_EXCERPT_CHARS: usize = 200;
 
-/// An answer with a status of 400 or more, or one that no request of ours should get (a redirect).
+/// A response with a status outside 2xx. This includes redirects, which the API never sends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
     pub status: u16,
-    /// The code of `docs/reference/http-api.md`; none if what answered was not Dayfly.
+    /// The error code (see `docs/reference/http-api.md`), or `None` if the body is not a Dayfly
+    /// error.
     pub code: Option<String>,
-    /// The message for people; for a foreign answer an excerpt of it. Nothing is decided by its wording but which
-    /// operation of a batch it is about.
+    /// The human-readable message, or an excerpt of the body if it is not a Dayfly error. The
+    /// client parses only its `operation N:` prefix and never depends on the rest of the wording.
     pub message: String,
     pub invites_retry: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Nothing was changed; the same request would be refused again.
+    /// The write was not applied, and retrying it would fail again.
     Refused,
-    /// Nothing was changed, and the same request may succeed later.
+    /// The write was not applied, and a retry may succeed.
     NotNow,
-    /// It is applied on a replica, which will send it again; it must not be repeated.
+    /// A replica applied the write and will republish it. The client must not retry.
     Applied,
-    /// It may have been applied or not.
+    /// The write may or may not have been applied.
     Unknown,
 }
 
 impl Refusal {
-    /// Reads the body of an error answer. Never fails: what is not of Dayfly's form is a refusal without a code.
+    /// Parses the body of an error response. A body that is not in Dayfly's error format yields an
+    /// error without a code.
     pub fn read(status: u16, body: &str, invites_retry: bool) -> Self {
         let parsed = serde_json::from_str::<Value>(body).ok();
         let error = parsed.as_ref().and_then(|value| value.get("error"));
@@ -46,9 +48,12 @@ impl Refusal {
         Self { status, code, message, invites_retry }
     }
 
-    /// What became of the write. A status below 500 has changed nothing, whoever gave it; with one of 500 or more,
-    /// only a known code tells, and what is not known is in doubt. So is `no_replica`, since a host also answers that
-    /// when a replica was lost with the write under way, unless it invites to send it again.
+    /// Classifies the effect that the failed write had on the data.
+    ///
+    /// A status below 500 means that the write was not applied, even if a proxy sent it. For 5xx,
+    /// the outcome is unknown unless the error code is recognized. `no_replica` is safe to retry
+    /// only with a `retry-after` header, because hosts also return it when a replica dies
+    /// mid-write.
     pub fn outcome(&self) -> Outcome {
         match (self.status, self.code.as_deref()) {
             (..500, _) | (507, Some("store_full")) => Outcome::Refused,
@@ -59,12 +64,13 @@ impl Refusal {
         }
     }
 
-    /// Which operation of a batch was refused, counted from 0: a batch's message begins with `operation 3: `.
+    /// Returns the zero-based index of the batch operation that was rejected, parsed from a message
+    /// prefix such as `operation 3: `.
     pub fn operation(&self) -> Option<usize> {
         self.message.strip_prefix("operation ")?.split_once(':')?.0.parse().ok()
     }
 
-    /// The message without the operation's index, and the code.
+    /// Formats the message and error code for display, without the `operation N:` prefix.
     pub fn reason(&self) -> String {
         let message = match self.operation().and_then(|_| self.message.split_once(": ")) {
             Some((_, rest)) => rest,

@@ -1,7 +1,8 @@
-//! One cluster, or one replica of it, spoken to over HTTP.
+//! The HTTP client for a cluster or a single replica.
 //!
-//! What matters most here is what is known of a request that got no answer. If no connection came about, nothing was
-//! sent; in all other cases it may have been acted on.
+//! Transport errors are classified by whether the request can have reached the server. If the
+//! connection was never established, retrying is safe. After any other error, the request may have
+//! been executed.
 
 use std::io::{BufRead, BufReader};
 use std::thread;
@@ -19,13 +20,13 @@ use super::backoff::Backoff;
 use super::refusal::{Outcome, Refusal};
 use super::{path, url};
 
-/// The longest answer that is read, in bytes: four times the usual bound of a whole store.
+/// Maximum size of a response body in bytes: four times the default size limit of a store.
 const ANSWER_BYTES: u64 = 256 << 20;
 
 const CONNECT: Duration = Duration::from_secs(5);
 
-/// How long a connection is kept for the next request. Short, because a request that meets a connection just closed by
-/// the other side is in doubt.
+/// How long an idle connection is kept for reuse. This is short because a write has an unknown
+/// outcome if it is sent on a connection that the server has just closed.
 const IDLE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
@@ -43,16 +44,16 @@ pub struct Ask<'a> {
     pub body: Option<&'a str>,
     pub context: Option<&'a str>,
     pub after: Option<&'a str>,
-    /// Whether the new value is of no interest (`prefer: return=minimal`).
+    /// Whether to omit the new value from the response (`prefer: return=minimal`).
     pub minimal: bool,
-    /// For how long the answer may be held back until there is one (`prefer: wait`), in whole seconds.
+    /// How long the server may hold the request as a long poll (`prefer: wait`), in whole seconds.
     pub wait: Option<Duration>,
-    /// The header `if-none-match`.
+    /// Value of the `if-none-match` header.
     pub unless: Option<&'a str>,
 }
 
 impl<'a> Ask<'a> {
-    /// To apply many operations at once.
+    /// Creates a `POST /v1/batch` request with the given JSON body.
     pub fn batch(body: &'a str) -> Self {
         Self { method: "POST", path: "/v1/batch", body: Some(body), ..Self::default() }
     }
@@ -61,33 +62,34 @@ impl<'a> Ask<'a> {
 #[derive(Clone, Debug)]
 pub struct Answer {
     pub status: u16,
-    /// The body, with what is not UTF-8 replaced; or why it did not arrive whole.
+    /// The body, decoded lossily as UTF-8, or an error message if it could not be read completely.
     pub body: Result<String, String>,
     pub context: Option<String>,
     pub replica: Option<String>,
-    /// Whether the replica says that it is still being filled (`dayfly-complete: false`).
+    /// Whether the responding replica is still bootstrapping (`dayfly-complete: false`).
     pub incomplete: bool,
     pub retry_after: Option<Duration>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Silence {
-    /// No connection came about: nothing was sent.
+    /// The connection could not be established, so the request was not sent.
     #[error("{0}")]
     NotSent(String),
-    /// It was sent, in whole or in part, and no answer came.
+    /// The request was at least partly sent, but no response arrived.
     #[error("{0}")]
     NoAnswer(String),
 }
 
 impl Silence {
-    /// Sorts an error of the HTTP client, which waited so long. Whatever is not known to have happened before a connection stood, may have
-    /// happened after the request was read.
+    /// Classifies a `ureq` error. Unless the error is known to occur before the connection is
+    /// established, the server is assumed to have possibly received the request. `timeout` is used
+    /// only in the error message.
     pub fn of(error: &ureq::Error, timeout: Duration) -> Self {
         use std::io::ErrorKind::{AddrNotAvailable, ConnectionRefused, HostUnreachable, NetworkUnreachable};
         match error {
             ureq::Error::HostNotFound => Self::NotSent("no such host".to_owned()),
-            // So the standard library begins what the resolver says; it has no kind for it.
+            // The standard library has no `ErrorKind` for DNS failures, so match on the message.
             ureq::Error::Io(io) if io.to_string().starts_with("failed to lookup address") => {
                 Self::NotSent(io.to_string())
             }
@@ -99,7 +101,8 @@ impl Silence {
             {
                 Self::NotSent(io.to_string())
             }
-            // So rustls begins what it says of a handshake that it ended. It reaches us wrapped in an I/O error.
+            // A rustls certificate error arrives wrapped in an I/O error, so match on the message.
+            // The handshake failed before the request was sent.
             ureq::Error::Io(io) if io.to_string().starts_with("invalid peer certificate") => {
                 Self::NotSent(format!("{io}; use --ca-file to trust a private certificate authority"))
             }
@@ -112,7 +115,7 @@ impl Silence {
         }
     }
 
-    /// What it means to somebody who does not try again.
+    /// Converts the error to a command failure, for a request that will not be retried.
     pub fn failure(self, url: &str, changes: bool) -> Failure {
         match self {
             Self::NotSent(reason) => Failure::Unreachable { url: masked(url), reason },
@@ -123,12 +126,12 @@ impl Silence {
 }
 
 impl Answer {
-    /// The body without the end of its last line.
+    /// Returns the body without trailing whitespace.
     pub fn text(&self) -> Result<&str, Failure> {
         self.body.as_deref().map(str::trim_end).map_err(|reason| Failure::Foreign(reason.clone()))
     }
 
-    /// Notes on stderr that whoever answered is still being filled, if so.
+    /// Prints a warning to stderr if the responding replica is still bootstrapping.
     pub fn note_incomplete(&self) {
         if self.incomplete {
             let replica = self.replica.as_deref().unwrap_or("the replica");
@@ -147,7 +150,7 @@ impl Answer {
     }
 }
 
-/// Sends a request by a client that waits so long.
+/// Authorizes and sends a request. `timeout` is the agent's timeout, used in error messages.
 pub fn send(
     agent: &Agent,
     access: &Access,
@@ -164,7 +167,8 @@ pub fn send(
     sent.map_err(|error| Silence::of(&error, timeout))
 }
 
-/// HTTP clients for whatever a URL names, nearby or out in the world. They take statuses as they come and follow no redirect.
+/// HTTP agents for arbitrary URLs: a direct one for `http`, and one that honors proxy settings for
+/// `https`. Neither follows redirects or treats an HTTP status as an error.
 #[derive(Clone, Debug)]
 pub struct Agents {
     plain: Agent,
@@ -172,7 +176,7 @@ pub struct Agents {
 }
 
 impl Agents {
-    /// Clients that wait so long for a whole answer, and so long for a connection.
+    /// Creates agents with a timeout for the entire request and another for connecting.
     pub fn patient(whole: Duration, connect: Duration, access: &Access) -> Self {
         let config = || {
             Agent::config_builder()
@@ -183,10 +187,11 @@ impl Agents {
                 .timeout_global(Some(whole))
                 .timeout_connect(Some(connect))
                 .timeout_resolve(Some(connect))
-                // A connection that is met just when the other side closes it leaves a doubt.
+                // Never reuse connections: if the server closes one just as a request is sent, the
+                // outcome of that request is unknown.
                 .max_idle_connections(0)
         };
-        // What the environment says of proxies is meant for the world, not for what runs nearby.
+        // Plain HTTP is assumed to be local, so it bypasses any proxy set in the environment.
         Self { plain: config().proxy(None).build().new_agent(), outside: config().build().new_agent() }
     }
 
@@ -206,13 +211,14 @@ impl Server {
         let agent = Agent::config_builder()
             .http_status_as_error(false)
             .max_redirects(0)
-            // What the environment says of proxies is meant for the world, not for a cluster on this machine.
+            // Use a proxy from the environment only for HTTPS. Plain HTTP is assumed to be local.
             .proxy(Proxy::try_from_env().filter(|_| uri.scheme_str() == Some("https")))
             .tls_config(access.tls.clone())
             .user_agent(concat!("dayfly/", env!("CARGO_PKG_VERSION")))
             .max_idle_age(IDLE)
             .timeout_per_call(Some(args.timeout))
-            // Less than the whole, so that a host which does not answer at all is known to have got nothing.
+            // Connecting must time out before the request does, so that an unreachable host is
+            // reported as "not sent" instead of "outcome unknown".
             .timeout_connect(Some(CONNECT.min(args.timeout / 2)))
             .timeout_resolve(Some(CONNECT.min(args.timeout / 2)))
             .build()
@@ -258,18 +264,18 @@ impl Server {
         })
     }
 
-    /// Asks for what is at a path, as [`Self::ask_patiently`] does.
+    /// Sends a GET request to `path`, retrying like [`Self::ask_patiently`].
     pub fn read(&self, path: &str, after: Option<&str>) -> Result<Answer, Failure> {
         self.ask_patiently(Ask { method: "GET", path, after, ..Ask::default() }, false)
     }
 
-    /// Follows a read as a stream of events, from behind the one with this id.
+    /// Opens a server-sent event stream for `path`, resuming after the event id `last`.
     pub fn follow(&self, path: &str, last: Option<&str>) -> Result<impl BufRead + use<>, Failure> {
         let request = self.request(path).header("accept", "text/event-stream");
         let request = last.into_iter().fold(request, |request, last| request.header("last-event-id", last));
         let request = self.access.authorize(request, &[]).map_err(Failure::Usage)?.body(());
         let request = request.map_err(|error| Failure::Usage(format!("cannot build the HTTP request: {error}")))?;
-        // It begins within the timeout, and then goes on for as long as it likes.
+        // The timeout applies only to the response headers. The stream can stay open indefinitely.
         let request = self.agent.configure_request(request).timeout_per_call(None);
         let request = request.timeout_recv_response(Some(self.timeout)).build();
         let sent = self.agent.run(request);
@@ -283,8 +289,11 @@ impl Server {
         Ok(BufReader::new(body.into_reader()))
     }
 
-    /// Asks until a replica answers that is able to: `busy`, `no_rights` and `not_yet` are tried again for as long as the
-    /// timeout lasts. Refusals are failures, and so is silence; `changes` says whether that leaves a doubt.
+    /// Sends a request, retrying `busy`, `no_rights` and `not_yet` errors until the timeout
+    /// expires.
+    ///
+    /// Other error responses and transport errors fail immediately. If `is_write` is set, errors
+    /// after which the write may have been applied are reported as such.
     pub fn ask_patiently(&self, ask: Ask<'_>, changes: bool) -> Result<Answer, Failure> {
         let mut backoff = Backoff::until(Instant::now() + self.timeout);
         let waits_until = ask.wait.map(|wait| Instant::now() + wait);
@@ -293,7 +302,7 @@ impl Server {
             let Some(refusal) = answer.refusal() else { return Ok(answer) };
             let passing = match refusal.code.as_deref() {
                 Some("busy" | "no_rights") => true,
-                // It has waited for as long as it was told.
+                // Stop retrying once the wait requested with `prefer: wait` has elapsed.
                 Some("not_yet") => waits_until.is_none_or(|until| Instant::now() < until),
                 _ => false,
             };

@@ -1,4 +1,4 @@
-//! `dayfly status`: one replica, as it sees itself.
+//! `dayfly status`: prints the status that one replica reports at `/v1/status`.
 
 use std::io::{self, Write};
 
@@ -54,7 +54,7 @@ pub fn status(args: &StatusArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A row for each member; those of an object within are named `outer.inner`.
+/// Adds a table row for each field of `object`, flattening nested objects to `outer.inner`.
 fn rows(object: &Map<String, Value>, prefix: &str, table: &mut Table<2>) {
     for (name, value) in object {
         let name = format!("{prefix}{}", text::printable(name));

@@ -1,19 +1,19 @@
-//! Rows in aligned columns.
+//! Formats command output as a plain-text table.
 
 use std::fmt;
 
-/// Rows that are printed together, each column as wide as its longest cell. No line ends in blanks.
+/// A text table with `N` columns, each padded to its widest cell. Lines have no trailing spaces.
 pub struct Table<const N: usize> {
     rows: Vec<[String; N]>,
 }
 
 impl<const N: usize> Table<N> {
-    /// With a first row of titles.
+    /// Creates a table with a header row.
     pub fn titled(titles: [&str; N]) -> Self {
         Self { rows: vec![titles.map(str::to_owned)] }
     }
 
-    /// Without titles.
+    /// Creates an empty table without a header row.
     pub fn bare() -> Self {
         Self { rows: Vec::new() }
     }

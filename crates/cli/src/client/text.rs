@@ -1,15 +1,15 @@
-//! Text that others wrote, made fit for a terminal.
+//! Formatting helpers for terminal output: escaping untrusted text and formatting counts.
 
 use indicatif::HumanCount;
 use serde_json::Value;
 
-/// The text itself, or as a JSON string if it holds control characters: a key or an element must be able neither to
-/// move the cursor nor to pass for two lines.
+/// Returns `text` unchanged, or as a quoted JSON string if it contains control characters. This
+/// prevents stored data from injecting terminal escape sequences or line breaks.
 pub fn printable(text: &str) -> String {
     if text.chars().any(is_control) { quoted(text) } else { text.to_owned() }
 }
 
-/// At most so many characters of the text, made printable; `…` says that there was more.
+/// Truncates `text` to `chars` characters and makes it printable. Appends `…` if it was truncated.
 pub fn excerpt(text: &str, chars: usize) -> String {
     match text.char_indices().nth(chars) {
         Some((cut, _)) => format!("{}…", printable(&text[..cut])),
@@ -17,32 +17,34 @@ pub fn excerpt(text: &str, chars: usize) -> String {
     }
 }
 
-/// A JSON string in which control characters are escaped, those beyond ASCII as well.
+/// Quotes `text` as a JSON string, escaping non-ASCII control characters too.
 pub fn quoted(text: &str) -> String {
     escaped(&Value::from(text).to_string())
 }
 
-/// JSON that says the same without control characters; line ends between its parts stay.
+/// Replaces control characters in JSON text with `\u` escapes. Newlines between tokens are kept.
 pub fn escaped(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
     for c in json.chars() {
-        // In JSON those of ASCII but DEL stand escaped already; all of the others lie in the basic plane.
+        // JSON already escapes ASCII control characters except DEL. The remaining ones are all in
+        // the Basic Multilingual Plane, so four hex digits suffice.
         if is_control(c) && c != '\n' { escaped.push_str(&format!("\\u{:04x}", u32::from(c))) } else { escaped.push(c) }
     }
     escaped
 }
 
-/// Control characters, and the marks that turn the direction of what follows.
+/// Returns whether `c` is a control character, a Unicode line separator or a bidirectional text
+/// control.
 fn is_control(c: char) -> bool {
     c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// A number with its thousands apart: `1,234,567`.
+/// Formats a number with thousands separators, such as `1,234,567`.
 pub fn grouped(number: u64) -> String {
     HumanCount(number).to_string()
 }
 
-/// So many of something: `1 bad line`, `1,200 bad lines`.
+/// Formats a count with a pluralized noun, such as `1 bad line` or `1,200 bad lines`.
 pub fn counted(number: u64, what: &str) -> String {
     format!("{} {what}{}", grouped(number), if number == 1 { "" } else { "s" })
 }

@@ -1,4 +1,4 @@
-//! `dayfly trigger`: what is done once a key or view has reached a bound.
+//! `dayfly trigger`: manages triggers, which run an action when a key or view reaches a threshold.
 
 use std::io::{self, Write};
 

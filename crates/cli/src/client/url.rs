@@ -1,12 +1,14 @@
-//! URLs of clusters, as people type them.
+//! Validates and normalizes cluster URLs given on the command line.
 
 use ureq::http::Uri;
 
-/// Where clusters are by default.
+/// The default cluster URL, where `dayfly up` listens.
 pub const USUAL: &str = "http://127.0.0.1:8080";
 
-/// Checks a URL below which replicas answer, and gives it without a slash at its end; an error says what is wrong with it. One that is
-/// empty, as files for containers leave a variable, is the usual one.
+/// Validates a cluster's base URL, and returns it parsed and as text without trailing slashes.
+///
+/// An empty string selects the default URL, because container files often set a variable to the
+/// empty string instead of leaving it unset.
 pub fn parse(text: &str) -> Result<(Uri, String), &'static str> {
     let text = if text.is_empty() { USUAL } else { text.trim_end_matches('/') };
     let uri: Uri = text.parse().map_err(|_| "expected a URL such as http://127.0.0.1:8080")?;
@@ -17,7 +19,8 @@ pub fn parse(text: &str) -> Result<(Uri, String), &'static str> {
     if uri.host().is_none_or(str::is_empty) || uri.query().is_some() {
         return Err("expected a URL with only a host, a port and an optional path");
     }
-    // In place of a port that is none the usual one would be asked, where somebody else may be.
+    // `Uri` ignores an invalid port, which would send requests to the scheme's default port and
+    // possibly to an unrelated server.
     let after_address = authority.rsplit(['@', ']']).next().unwrap_or_default();
     let port = after_address.rsplit_once(':').map(|(_, port)| port).filter(|port| !port.is_empty());
     if port.is_some_and(|port| !matches!(port.parse::<u16>(), Ok(1..))) {

@@ -1,4 +1,4 @@
-//! `dayfly view`: queries whose results follow the data.
+//! `dayfly view`: manages views, which are queries whose results are maintained incrementally.
 
 use clap::{Args, Subcommand};
 

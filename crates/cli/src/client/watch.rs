@@ -1,4 +1,4 @@
-//! `dayfly watch`: values as they change.
+//! `dayfly watch`: subscribes to a server-sent event stream and prints a value whenever it changes.
 
 use std::io::{self, BufRead, Write};
 use std::thread;
@@ -45,7 +45,7 @@ pub struct WatchArgs {
     follow: FollowArgs,
 }
 
-/// What watches of keys and views have in common.
+/// Options shared by `watch` and `view watch`.
 #[derive(Debug, Args)]
 pub struct FollowArgs {
     /// Exit after printing this many lines
@@ -60,12 +60,13 @@ pub struct FollowArgs {
     cluster: ClusterArgs,
 }
 
-/// A cluster that has answered before may be away for so many times `--timeout`.
+/// How long to keep reconnecting after an established watch fails, as a multiple of `--timeout`.
 const TIMEOUTS: u32 = 6;
-/// After a stream has ended, so long until the next.
+/// Delay before reconnecting after a stream ends or a connection attempt fails.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// What an answer says of one key or view. A page of keys has no value, and is printed whole.
+/// The event data for a single key or view. Events of a prefix watch have no `value` field and are
+/// printed in full.
 #[derive(Deserialize)]
 struct Keyed<'a> {
     #[serde(borrow)]
@@ -81,7 +82,7 @@ pub fn watch(args: &WatchArgs) -> anyhow::Result<()> {
     follow(&path, &args.follow)
 }
 
-/// Prints what is at a path whenever it changes.
+/// Watches `path` and prints its value on every change, reconnecting if the stream ends.
 pub fn follow(path: &str, args: &FollowArgs) -> anyhow::Result<()> {
     let server = Server::new(&args.cluster)?;
     let mut left = args.count.unwrap_or(u64::MAX);
@@ -89,7 +90,7 @@ pub fn follow(path: &str, args: &FollowArgs) -> anyhow::Result<()> {
     loop {
         let stream = match server.follow(path, last.as_deref()) {
             Ok(stream) => stream,
-            // It has been answered before, so it may be again.
+            // The watch has delivered events before, so treat this as a temporary outage.
             Err(failure) if last.is_some() && passes(&failure) => {
                 if away_since.is_none() {
                     eprintln!("dayfly: note: no replica is responding; retrying");
@@ -104,7 +105,7 @@ pub fn follow(path: &str, args: &FollowArgs) -> anyhow::Result<()> {
         };
         away_since = None;
         let mut events = StreamEvent::default();
-        // A stream that breaks off is gone on with.
+        // A read error ends this loop, and the outer loop reconnects.
         for line in stream.lines().map_while(Result::ok) {
             let Some(event) = events.take(&line) else { continue };
             print(&event.data, args.json)?;
@@ -118,7 +119,7 @@ pub fn follow(path: &str, args: &FollowArgs) -> anyhow::Result<()> {
     }
 }
 
-/// Whether it may be over when it is asked again.
+/// Returns whether the failure is temporary, so that reconnecting may succeed.
 fn passes(failure: &Failure) -> bool {
     match failure {
         Failure::Unreachable { .. } | Failure::NoAnswer { .. } => true,
@@ -144,7 +145,8 @@ struct StreamEvent {
 }
 
 impl StreamEvent {
-    /// Takes in the next line, as far as this program needs it. Gives the event if that was its last.
+    /// Parses one line of the stream, ignoring fields other than `id` and `data`. Returns the event
+    /// when a blank line completes it.
     fn take(&mut self, line: &str) -> Option<Self> {
         if line.is_empty() {
             let event = Self { id: self.id.clone(), data: std::mem::take(&mut self.data) };

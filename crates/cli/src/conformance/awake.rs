@@ -1,5 +1,5 @@
-//! Replicas that are kept awake while scenarios are played, as `dayfly keep` does it, but without its plan: one replica a
-//! target, woken again before its time is over.
+//! Keeps replicas awake during a conformance run. This is a simplified `dayfly keep`: it wakes one
+//! replica per target, and repeats the request shortly before the awake period ends.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -17,7 +17,8 @@ const SECONDS: u64 = 30;
 const OVERLAP: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Wakes a replica of each target and keeps it awake until the program ends. Returns when all have answered.
+/// Wakes one replica on each target and keeps it awake until the process exits. Returns once the
+/// first wake requests have succeeded.
 pub fn keep_awake(targets: &[Target], access: Access) -> Result<(), Failure> {
     let caller = Caller::new(SECONDS, None, access);
     let (tell, told) = mpsc::channel();
@@ -27,7 +28,7 @@ pub fn keep_awake(targets: &[Target], access: Access) -> Result<(), Failure> {
     }
     drop(tell);
     for _ in targets {
-        // Each thread tells of its first wake, and lives as long as the program.
+        // Wait for the result of each thread's first wake request. The threads keep running.
         let first = told.recv().unwrap_or_else(|_| Err(Failure::Foreign("no replica was woken".to_owned())));
         first?;
     }
@@ -48,7 +49,8 @@ fn wake_on_and_on(caller: &Caller, target: &Target, tell: &Sender<Result<(), Fai
                 }
                 Outcome::Ended => return,
             };
-            // After the first nobody listens any more, and a replica that is asleep is found out by the scenarios.
+            // The receiver is dropped after the first results. Later wake failures show up as
+            // failed scenarios.
             tell.send(first).unwrap_or_default();
         });
         let until = if failed { PAUSE } else { Duration::from_secs(SECONDS) - OVERLAP };

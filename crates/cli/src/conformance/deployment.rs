@@ -1,4 +1,5 @@
-//! Any deployment as clients see it: one URL, and behind it replicas that answer as they come.
+//! Runs conformance scenarios against a live deployment, which is a single URL served by any number
+//! of replicas.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,35 +24,37 @@ use crate::client::server::{Agents, Silence, send};
 const ANSWER_BYTES_MAX: u64 = 64 << 20;
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long writes of more writers than a context holds are given to reach everyone.
+/// How long to wait for earlier writes to propagate when the session token has too many writers to
+/// be used.
 const SPREAD: Duration = Duration::from_secs(1);
-/// Scenarios that let more time pass are not played.
+/// Scenarios with a longer `advance` step are skipped, since it would sleep in real time.
 const ADVANCE_MS_MAX: u64 = 6_000;
-/// A header of more bytes is refused by servers, which bound heads.
+/// Scenarios that send a longer header are skipped, because HTTP servers limit header sizes.
 const HEADER_BYTES_MAX: usize = 8 << 10;
-/// A body of so many bytes every server reads before it answers.
+/// The largest request body that every server is assumed to read fully before it responds.
 const READ_BYTES: usize = 1 << 20;
-/// Scenarios of more replicas are about their number.
+/// Scenarios that start more replicas are skipped, because they test the cluster size itself.
 const REPLICAS_MAX: usize = 8;
-/// What is listed at once while keys are deleted.
+/// Page size for listing keys during cleanup.
 const LISTED: usize = 1_000;
 const LISTINGS_MAX: usize = 100;
 const DELETED: usize = 100;
-/// Answers of whom nobody could serve yet, of which nothing was applied.
+/// Codes of 503 errors that are temporary and are retried.
 const PASSING: [&str; 3] = ["not_yet", "busy", "no_replica"];
 
 pub struct Deployment {
     agents: Agents,
-    /// The URL below which `/v1/` answers.
+    /// The deployment's base URL, without `/v1/`.
     pub base: String,
     access: Access,
-    /// How long an answer may take, and how long it may take until somebody is able to serve a request.
+    /// Timeout for each response, and also for retrying temporary errors.
     patience: Duration,
-    /// Tells this run's keys from all others; of unreserved characters.
+    /// Unique key prefix of this conformance run. Contains only URL-safe characters.
     pub run: String,
-    /// The context of what the last stage has written, which outlives it.
+    /// Session token that covers the current scenario's writes. Stored here because cleanup needs
+    /// it after the scenario's backend is dropped.
     token: Mutex<Option<String>>,
-    /// The paths of the views and triggers that may be defined.
+    /// Paths of the views and triggers that this run may have created and must delete.
     defined: Mutex<BTreeSet<String>>,
 }
 
@@ -111,7 +114,7 @@ impl Deployment {
         loop {
             let answer = self.ask(request)?;
             let passes = match answer.status {
-                // The platform's own word for too many requests at once.
+                // Too Many Requests: the hosting platform is throttling.
                 429 => true,
                 503 => answer.code().is_ok_and(|code| PASSING.contains(&&*code)),
                 _ => false,
@@ -123,10 +126,14 @@ impl Deployment {
         }
     }
 
-    /// Deletes every key that begins with this and gives their number. `after` is what has been written to them, as far as
-    /// is known. Whether the deployment has any left is asked twice, of whoever answers. After an error some may be left.
+    /// Deletes this run's views and triggers and all keys with `prefix`. Returns the number of
+    /// deleted keys.
+    ///
+    /// `after` is a session token for the known writes to these keys. Different replicas may serve
+    /// the listings, so cleanup ends only after two consecutive empty ones. Keys may remain after
+    /// an error.
     pub fn delete_keys(&self, prefix: &str, after: Option<&str>) -> Result<u64> {
-        // First, or a trigger could write again.
+        // Delete triggers first, or they could recreate keys.
         self.delete_definitions(after)?;
         let mut token = after.map(str::to_owned);
         let (mut deleted, mut empty) = (0, 0);
@@ -153,7 +160,8 @@ impl Deployment {
                     token = None;
                     continue;
                 }
-                // Applied is enough.
+                // Accept 503, such as an unconfirmed deletion. The next listing finds any remaining
+                // keys.
                 let text = String::from_utf8_lossy(&answer.body);
                 ensure!(matches!(answer.status, 200 | 503), "{}: {text}", delete.path);
                 token = answer.header("dayfly-context").map(str::to_owned).or(token);
@@ -167,7 +175,7 @@ impl Deployment {
 fn deletion(keys: &[Value], prefix: &str) -> Result<Request> {
     let mut operations = Vec::with_capacity(keys.len());
     for key in keys {
-        // Never anything that is not this run's own.
+        // Never delete a key outside the test prefix, even if the server listed it.
         let is_own = key["key"].as_str().is_some_and(|name| name.starts_with(prefix));
         ensure!(is_own, "a listing of keys with the prefix {prefix:?} returned {key}");
         operations.push(json!({ "type": key["type"], "key": key["key"], "delete": true }));
@@ -176,7 +184,8 @@ fn deletion(keys: &[Value], prefix: &str) -> Result<Request> {
     Ok(Request { method: "POST".into(), path: "/v1/batch".into(), body, ..Request::default() })
 }
 
-/// Plays scenarios on a deployment. One after another, since it counts them.
+/// Runs scenarios against a deployment. They must run sequentially, because the key prefix comes
+/// from a shared scenario counter.
 pub struct DeploymentRunner {
     deployment: Arc<Deployment>,
     opened: AtomicU64,
@@ -236,7 +245,7 @@ fn refuses(step: &Step) -> Option<&'static str> {
         Step::Ask(ask) if has_header(ask, |value| value.len() > HEADER_BYTES_MAX) => {
             return Some("sends a header that exceeds the limits of HTTP servers");
         }
-        // Lambda's events, for one, are JSON, and have no place for other bytes.
+        // For example, Lambda passes headers in a JSON event, which cannot carry arbitrary bytes.
         Step::Ask(ask) if has_header(ask, |value| !value.is_ascii()) => {
             return Some("sends a non-ASCII header, which gateways do not forward");
         }
@@ -274,7 +283,7 @@ fn has_header(ask: &Ask, is_such: fn(&[u8]) -> bool) -> bool {
     ask.headers.values().any(|value| value.bytes(&Variables::new()).is_ok_and(|value| is_such(&value)))
 }
 
-/// Whether a step compares the response's session token, instead of only requiring one.
+/// Returns whether a step expects a specific session token, rather than just the presence of one.
 fn expects_exact_session_token(ask: &Ask) -> bool {
     let is_wildcard = |expected: &Text| expected.string(&Variables::new()).is_ok_and(|text| text == "*");
     ask.shows.get("dayfly-context").is_some_and(|expected| !is_wildcard(expected))
@@ -285,7 +294,8 @@ fn has_large_body(ask: &Ask) -> bool {
     body.is_some_and(|body| body.len() > READ_BYTES)
 }
 
-/// Whether a step looks at what a replica tells of itself, other than that it has the whole database.
+/// Returns whether a step asserts on `/v1/status` or `/v1/members`, beyond checking that the
+/// replica has finished bootstrapping.
 fn tells_of_itself(ask: &Ask) -> bool {
     let text = |text: &Text| text.string(&Variables::new()).unwrap_or_default();
     let path = text(&ask.path);
@@ -296,7 +306,8 @@ fn tells_of_itself(ask: &Ask) -> bool {
     ask.status < 400 && !expects_little && ["/v1/status", "/v1/members"].iter().any(|own| path.starts_with(own))
 }
 
-/// A request with this token: to be answered after those writes, and to be joined with them. What it has of its own stays.
+/// Returns a copy of `request` with the session token in `dayfly-after` and, unless it is a GET, in
+/// `dayfly-context`. Headers that the request already has are not overwritten.
 fn with_token(request: &Request, token: Option<&str>) -> Request {
     let mut request = request.clone();
     let names = if request.method == "GET" { &["dayfly-after"][..] } else { &["dayfly-after", "dayfly-context"] };
@@ -309,13 +320,15 @@ fn with_token(request: &Request, token: Option<&str>) -> Request {
     request
 }
 
-/// Whether a write was refused because the token that was added to it would become one of too many writers.
+/// Returns whether a write was rejected with `bad_context`, which happens when its session token
+/// would exceed the writer limit.
 fn is_full(answer: &Answer) -> bool {
     answer.status == 400 && answer.code().is_ok_and(|code| code == "bad_context")
 }
 
-/// All replicas of a scenario are whoever answers at the URL. Each request is answered after the writes before it, since it
-/// carries their context, unless the scenario gives it another.
+/// A test backend that maps every replica label of a scenario to the deployment's URL. Each request
+/// carries the session token of the preceding writes, unless the scenario sets a different one, so
+/// any replica can serve it.
 struct DeploymentStage {
     deployment: Arc<Deployment>,
     keys: OwnKeys,

@@ -1,5 +1,5 @@
-//! The report as JUnit XML, which continuous integration reads: a suite a file of scenarios, `skipped` for what cannot be
-//! played, `error` where no answer came.
+//! Writes the conformance report as JUnit XML for CI systems. Each scenario file becomes a test
+//! suite. Scenarios that cannot run are marked `skipped`, and those that got no response `error`.
 
 use std::io::Cursor;
 
@@ -59,7 +59,7 @@ fn write_case(writer: &mut Writer<Cursor<Vec<u8>>>, case: &Case) -> std::io::Res
     Ok(())
 }
 
-/// Without the characters that XML 1.0 (section 2.2) cannot hold at all.
+/// Replaces characters that XML 1.0 forbids (section 2.2) with U+FFFD.
 fn printable(text: &str) -> String {
     let fits = |c: char| matches!(c, '\t' | '\n' | '\r' | ' '..='\u{d7ff}' | '\u{e000}'..='\u{fffd}' | '\u{10000}'..);
     text.chars().map(|c| if fits(c) { c } else { char::REPLACEMENT_CHARACTER }).collect()
@@ -90,7 +90,7 @@ mod tests {
             let case = Case { name, file, checks: "a < b".to_owned(), outcome, took: Duration::from_millis(5) };
             report.add(case).expect("nothing is printed");
         }
-        let document = document(&report).expect("memory takes all");
+        let document = document(&report).expect("writing to memory cannot fail");
         let mut reader = Reader::from_reader(document.as_slice());
         let (mut elements, mut message) = (Vec::new(), None);
         loop {

@@ -1,7 +1,8 @@
-//! `dayfly conformance`: the scenarios of the conformance suite that clients can bring about, played on any deployment.
+//! `dayfly conformance`: tests a live deployment with the conformance scenarios that need only HTTP
+//! access.
 //!
-//! `deployment` asks it, `own_keys` gives each scenario a name space of its own, `awake` keeps replicas awake meanwhile,
-//! `report` and `junit` tell the outcome.
+//! `deployment` sends the requests, `namespace` isolates each scenario under a key prefix, `awake`
+//! keeps serverless replicas awake, and `report` and `junit` format the results.
 
 mod awake;
 mod deployment;
@@ -129,7 +130,7 @@ pub fn run(args: &ConformanceArgs) -> anyhow::Result<ExitCode> {
         }
         report.add(case(&runner, scenario))?;
     }
-    // What a scenario could not clear away, because nobody answered, say, may be possible now.
+    // Also retries the cleanup, in case an earlier one failed during a temporary outage.
     report.end(&deployment, stop.load(Ordering::Relaxed));
     if let Some(file) = &args.junit {
         fs::write(file, junit::document(&report)?).with_context(|| format!("cannot write {}", file.display()))?;

@@ -1,6 +1,9 @@
-//! A name space of a run's own: each scenario finds an empty database, whatever the deployment holds, and what it leaves
-//! can be told apart and deleted. Keys, views and triggers get a prefix on their way out and lose it in answers.
-//! Idempotency keys get it too, because the deployment remembers them after the data is deleted.
+//! Isolates each scenario under a key prefix, so that it sees an empty database and its data can be
+//! deleted afterwards.
+//!
+//! The prefix is added to the names of keys, views and triggers in requests, and stripped from
+//! responses. Idempotency keys are prefixed too, because the deployment remembers them after the
+//! data is deleted.
 
 use std::collections::BTreeMap;
 
@@ -17,13 +20,13 @@ const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
 const DATA: &str = "/v1/data/";
 
-/// Where views and triggers are listed. Each of them is one segment below.
+/// API paths that list views and triggers. A single view or trigger is at `PATH/NAME`.
 pub const CATALOGS: [&str; 2] = ["/v1/views", "/v1/triggers"];
 
-/// Keys below a prefix, as one scenario sees them without it.
+/// Translates between a scenario's key names and the prefixed names used on the deployment.
 pub struct OwnKeys {
     prefix: String,
-    /// The scenario's name of each key that was sent, by the name that the deployment knows.
+    /// Maps each prefixed key that was sent to its original name in the scenario.
     known: BTreeMap<String, String>,
 }
 
@@ -32,7 +35,8 @@ impl OwnKeys {
         Self { prefix, known: BTreeMap::new() }
     }
 
-    /// What the deployment is asked in place of this. What is malformed stays so, and is refused as it would be.
+    /// Returns a copy of `request` with all names prefixed. A malformed request stays malformed, so
+    /// it gets the error that the scenario expects.
     pub fn outward(&mut self, request: &Request) -> Request {
         let mut outward = request.clone();
         if let Some((kind, key)) = kind_and_key(&request.path) {
@@ -58,11 +62,11 @@ impl OwnKeys {
         outward
     }
 
-    /// What the scenario would see if there were no prefix.
+    /// Strips the prefix from the names in a response.
     pub fn inward(&self, answer: Answer) -> Answer {
         let Ok(mut body) = answer.json() else { return answer };
         if body.get("view").or(body.get("trigger")).is_some() {
-            // Names may stand anywhere in rows and definitions.
+            // View rows and definitions can contain names anywhere, so strip the prefix textually.
             return Answer { body: body.to_string().replace(&self.prefix, "").into_bytes(), ..answer };
         }
         let own_key = |key: &mut Value| {
@@ -87,7 +91,8 @@ impl OwnKeys {
             Some(key) if key.is_empty() => segment.to_owned(),
             Some(key) => {
                 let outward = self.outward_key(&key);
-                // Spelled as the scenario spells it, where that is possible.
+                // Keep the scenario's percent-encoding, unless the prefix overwrote part of the
+                // name.
                 let is_prefixed = outward.strip_prefix(&self.prefix) == Some(&key);
                 if is_prefixed { format!("{}{segment}", self.prefix) } else { percent_encode(&outward) }
             }
@@ -123,7 +128,8 @@ impl OwnKeys {
         format!("{}{gap}{}", self.prefix, &name[rest..])
     }
 
-    /// A batch with the names of its keys changed, and everything else as it was, also what stands twice.
+    /// Serializes a batch with its `key` fields prefixed. All other fields are preserved verbatim,
+    /// including duplicates.
     fn outward_batch(&mut self, operations: &[Members]) -> String {
         let mut objects = Vec::with_capacity(operations.len());
         for Members(members) in operations {
@@ -168,7 +174,8 @@ impl OwnKeys {
     }
 }
 
-/// Of the path of a view or a trigger.
+/// Splits the path of a view or trigger into its listing path and its name. Returns `None` for
+/// other paths.
 pub fn catalog_and_name(path: &str) -> Option<(&str, &str)> {
     path.rsplit_once('/').filter(|(catalog, _)| CATALOGS.contains(catalog))
 }

@@ -1,4 +1,5 @@
-//! What became of each scenario: a table while they are played, and the whole at the end.
+//! Collects the results of a conformance run. Prints a line per scenario as it finishes, and a
+//! summary or JSON report at the end.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,9 +12,9 @@ use super::deployment::Deployment;
 
 pub struct Case {
     pub name: String,
-    /// The file of `crates/conformance/scenarios` that it stands in.
+    /// The file in `crates/conformance/scenarios` that defines the scenario.
     pub file: String,
-    /// The promise that it checks.
+    /// One-line description of the guarantee that the scenario checks.
     pub checks: String,
     pub outcome: Outcome,
     pub took: Duration,
@@ -22,9 +23,9 @@ pub struct Case {
 pub enum Outcome {
     Passed,
     Failed(String),
-    /// A request got no answer, so nothing is known.
+    /// A request got no response, so the result is inconclusive.
     Unanswered(String),
-    /// Clients cannot bring it about, for this reason.
+    /// The scenario cannot run through the HTTP API alone, for the given reason.
     NotPlayable(String),
 }
 
@@ -52,13 +53,13 @@ pub struct Report {
     component: String,
     is_json: bool,
     interrupted: bool,
-    /// Why keys may be left, and how they begin.
+    /// A warning with the key prefix and the error, if the final cleanup failed.
     left: Option<String>,
 }
 
 impl Report {
-    /// A run on the deployment at this URL begins, of which a replica tells this status. Unless the report is to be JSON,
-    /// it is printed as it grows.
+    /// Starts a report for the deployment at `url`, given a replica's `/v1/status` response. Unless
+    /// `is_json` is set, results are printed as they are added.
     pub fn begin(url: &str, status: &Value, is_json: bool) -> Self {
         let text = |name: &str| status[name].as_str().unwrap_or("?").to_owned();
         if !is_json {
@@ -89,7 +90,7 @@ impl Report {
         Ok(())
     }
 
-    /// The run ends. Deletes what is left of it.
+    /// Finishes the run, and deletes any remaining test data from the deployment.
     pub fn end(&mut self, deployment: &Deployment, interrupted: bool) {
         self.interrupted = interrupted;
         if let Err(error) = deployment.delete_keys(&deployment.run, None) {

@@ -1,4 +1,4 @@
-//! What a target answers to a wake, whatever kind of target it is.
+//! The results of a wake request, shared by Lambda and HTTP targets.
 
 use std::fmt;
 use std::time::Duration;
@@ -11,14 +11,14 @@ use crate::client::server::Silence;
 
 const ANSWER_BYTES_MAX: u64 = 64 * 1_024;
 
-/// What a target answers to a wake: the contract of every host.
+/// The response to a wake request. All hosts use this format.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Answer {
     pub replica: String,
     pub complete: bool,
-    /// Until when it is awake, in milliseconds since 1970 by its own clock.
+    /// End of the awake period, as Unix time in milliseconds on the replica's clock.
     pub awake_until: Option<u64>,
-    /// How long it took from its start until it was complete, in milliseconds.
+    /// How long the replica took to bootstrap after it started, in milliseconds.
     pub filled_ms: Option<u64>,
     pub root: Option<String>,
 }
@@ -32,20 +32,22 @@ pub struct Trouble {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Too many invocations at once: it did not run.
+    /// The platform's concurrency limit was reached, and the function did not run.
     Throttled,
-    /// It will not work before somebody mends something: no such function, no permission. It did not run.
+    /// A permanent error, such as an unknown function or missing permission. The function did not
+    /// run.
     Refused,
-    /// No connection, or the platform failed before it ran.
+    /// The connection failed, or the platform failed before running the function.
     Unreachable,
     Function,
     Foreign,
-    /// No answer in time, or it broke off: it may have run.
+    /// The response timed out or was cut off. The function may have run.
     Silent,
 }
 
 impl Kind {
-    /// Whether the invocation is billed: whether it ran, or may have.
+    /// Returns whether the function ran or may have run, in which case the invocation counts as
+    /// billed.
     pub fn is_billed(self) -> bool {
         match self {
             Self::Function | Self::Foreign | Self::Silent => true,
@@ -79,12 +81,13 @@ impl Trouble {
     }
 }
 
-/// What happens to a wake. An answer may be followed by an end that nobody announced.
+/// An event in the life of a wake request. For a streaming request, `Ended` follows the response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Answered(Answer),
     Failed(Trouble),
-    /// The replica that was awake is so no longer: its linger request has ended.
+    /// The streaming request that kept the replica awake has ended, possibly earlier than
+    /// announced.
     Ended,
 }
 

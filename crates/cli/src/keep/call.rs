@@ -1,4 +1,4 @@
-//! A wake as it goes out, whatever the target is.
+//! Sends a wake request, dispatching to the Lambda Invoke API or to HTTP depending on the target.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -10,28 +10,33 @@ use super::{lambda, url};
 use crate::client::access::Access;
 use crate::client::server::Agents;
 
-/// Beyond the awake period that a wake asks for, so long is an answer waited for: a cold start, and slow networks.
+/// Extra time to wait for a response beyond the requested awake period, to allow for cold starts
+/// and slow networks.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub struct Caller {
     agents: Agents,
-    /// The emulator that is asked in place of AWS.
+    /// URL of a Lambda emulator to use instead of AWS.
     endpoint: Option<String>,
     seconds: u64,
-    /// For targets that are URLs.
+    /// Authentication options, used only for URL targets.
     access: Access,
 }
 
 impl Caller {
-    /// A caller that wakes for so many seconds; `endpoint` stands in for AWS, without a slash at its end.
+    /// Creates a client that requests awake periods of `seconds`. `endpoint` is the URL of a Lambda
+    /// emulator, without a trailing slash.
     pub fn new(seconds: u64, endpoint: Option<String>, access: Access) -> Self {
         let agents = Agents::patient(Duration::from_secs(seconds) + ANSWER_MAX, CONNECT_MAX, &access);
         Self { agents, endpoint, seconds, access }
     }
 
-    /// Wakes a replica, and tells what comes of it. Returns when nothing more is to come: with a linger request, when
-    /// that has ended. `lingers` is kept with the target.
+    /// Wakes a replica and passes each resulting event to `on_event`. For a streaming request,
+    /// blocks until the stream ends.
+    ///
+    /// `uses_linger` is per-target state that records whether the target supports only
+    /// `/v1/linger`.
     pub fn wake(&self, target: &Target, lingers: &Arc<AtomicBool>, mut tell: impl FnMut(Outcome)) {
         match target {
             Target::Lambda { function, region } => {

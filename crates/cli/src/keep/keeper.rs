@@ -1,4 +1,5 @@
-//! The keeper at work: the plan, fed with the real time, real answers and what its user asks for.
+//! The keeper's event loop. Drives the planner in real time, sends the wake requests that it
+//! schedules, and handles responses, signals and commands from stdin.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead};
@@ -21,10 +22,10 @@ use super::target::{REPLICAS_MAX, Target, Wish};
 use crate::client::Failure;
 use crate::client::text::{excerpt, printable};
 
-/// The stack of a thread that waits for an answer. There may be many.
+/// Stack size of a wake thread. Kept small because there is one thread per pending request.
 const STACK_BYTES: usize = 512 * 1_024;
 const SLEEP_MAX: Duration = Duration::from_secs(3_600);
-/// While nobody holds the database, that is said again so often.
+/// How often to repeat the warning that no complete replica is awake.
 const NOBODY_EVERY: Duration = Duration::from_secs(10);
 
 pub enum KeeperEvent {
@@ -38,7 +39,7 @@ pub struct Orders {
     pub memory_mib: u32,
     pub prices: Prices,
     pub lasts: Option<Duration>,
-    /// For the random parts of pauses.
+    /// RNG seed for backoff jitter.
     pub seed: u64,
 }
 
@@ -55,13 +56,13 @@ pub struct Keeper {
     caller: Caller,
     planner: Planner,
     held: Vec<Held>,
-    /// Wakes whose outcome is open, or whose replica is awake by a linger request: their target, and when they were
-    /// begun.
+    /// The target index and start time of each wake request that is pending or still streaming, by
+    /// request id.
     calls: BTreeMap<u64, (usize, Duration)>,
     reporter: Reporter,
     began: Instant,
     ending: bool,
-    /// When it was last said that nobody holds the database; none: somebody does.
+    /// When the "data at risk" warning was last printed, or `None` if the data is not at risk.
     nobody_since: Option<Duration>,
     ever_held: bool,
     clock_told: bool,
@@ -105,7 +106,8 @@ impl Keeper {
         }
     }
 
-    /// Keeps until it is told to end, or its time is over; an error means that it never came to anything.
+    /// Runs until a signal arrives or the `--for` duration elapses. Fails if no target ever
+    /// responded successfully.
     pub fn keep(mut self, tell: &Sender<KeeperEvent>, told: &Receiver<KeeperEvent>) -> anyhow::Result<()> {
         loop {
             let now = self.began.elapsed();
@@ -152,7 +154,7 @@ impl Keeper {
         let tell = tell.clone();
         thread::Builder::new().name("wake".to_owned()).stack_size(STACK_BYTES).spawn(move || {
             caller.wake(&target, &lingers, |outcome| {
-                // Nobody hears it once the keeper has ended.
+                // Sending fails only if the keeper has already stopped.
                 let _ = tell.send(KeeperEvent::Outcome { id: wake.id, outcome });
             });
         })?;
@@ -175,7 +177,7 @@ impl Keeper {
                 }
             }
             KeeperEvent::Line(line) => self.obey(&line)?,
-            // Whoever asks again while it ends, does not want to wait.
+            // A second signal during shutdown exits immediately.
             KeeperEvent::Signal if self.ending => std::process::exit(130),
             KeeperEvent::Signal => self.begin_end("received a signal")?,
         }
@@ -184,14 +186,15 @@ impl Keeper {
 
     fn answered(&mut self, id: u64, target: usize, begun: Duration, now: Duration, answer: &Answer) -> io::Result<()> {
         let until = self.until(begun, now, answer)?;
-        // Not what it says of its filling: a replica that was thawed still tells of that at its start.
+        // Ignore the reported `filled_ms`: a thawed replica still reports the duration of its
+        // original bootstrap.
         let handed_on = self.planner.answered(id, now, Awake { until, complete: answer.complete, filled: None });
         let held = &mut self.held[target];
         held.bill.answered(id, until);
         held.answered = true;
         held.trouble = None;
         if !held.lingers.load(std::sync::atomic::Ordering::Relaxed) && self.calls.contains_key(&id) {
-            // A linger request tells its end; others have told all.
+            // Only a linger request is tracked further, until its `Ended` event arrives.
             self.calls.remove(&id);
         }
         let took_ms = (now - begun).as_millis() as u64;
@@ -218,8 +221,10 @@ impl Keeper {
         self.reporter.say(true, Some(&text), &object)
     }
 
-    /// Until when a replica is awake, by our own clock: not longer than was asked for. What it says itself is by its
-    /// own clock, so that only the earlier counts, and nothing that lies in the past.
+    /// Returns the end of a replica's awake period, relative to the keeper's start.
+    ///
+    /// This is the earlier of the requested end and the end that the replica reports. A reported
+    /// end in the past indicates clock skew, and is ignored with a one-time warning.
     fn until(&mut self, begun: Duration, now: Duration, answer: &Answer) -> io::Result<Duration> {
         let asked = begun + self.orders.policy.awake;
         let Some(told_ms) = answer.awake_until else { return Ok(asked) };
@@ -265,7 +270,7 @@ impl Keeper {
         let message = trouble.message.clone();
         let text = format!("{}: {message}{retry}", held.target);
         held.trouble = Some(trouble);
-        // What nobody has ever seen work, and what will not work by itself, is not tried for ever.
+        // Give up if every target has a permanent error and none has ever responded successfully.
         let hopeless = |held: &Held| !held.answered && held.trouble.as_ref().is_some_and(|t| t.kind == Kind::Refused);
         if self.held.iter().all(hopeless) {
             self.reporter.say(true, None, &object)?;
@@ -275,7 +280,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// A line of standard input: `TARGET=N`.
+    /// Handles a `TARGET=N` command from stdin, which changes a replica count or adds a target.
     fn obey(&mut self, line: &str) -> io::Result<()> {
         if line.trim().is_empty() {
             return Ok(());
@@ -302,7 +307,7 @@ impl Keeper {
         }
     }
 
-    /// Says it loudly when nobody holds the database, and when somebody does again.
+    /// Warns periodically while no complete replica is awake, and reports when one is awake again.
     fn watch(&mut self, now: Duration) -> io::Result<()> {
         let holds = self.planner.holds(now);
         if holds {
@@ -346,8 +351,9 @@ impl Keeper {
         }
     }
 
-    /// How all fare now. The rate of a month is that of the time so far; before a first round is over, invocations are
-    /// counted as those of a round.
+    /// Returns the current status of all targets, with monthly usage extrapolated from the elapsed
+    /// time. During the first renewal interval, requests are extrapolated from a full interval to
+    /// avoid overestimating them.
     fn standing(&self, now: Duration) -> Standing {
         let overlap = self.planner.overlap();
         let round_s = (self.orders.policy.awake - overlap).as_secs_f64();

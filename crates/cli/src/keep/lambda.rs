@@ -1,4 +1,4 @@
-//! The Invoke API of AWS Lambda.
+//! Wakes a replica through the AWS Lambda Invoke API, and classifies the errors that AWS returns.
 
 use dayfly_host::aws::Credentials;
 use dayfly_host::aws::sign_for_lambda;
@@ -20,14 +20,14 @@ pub fn invoke(
 ) -> Result<Answer, Trouble> {
     let credentials = match Credentials::find() {
         Ok(credentials) => credentials,
-        // Emulators look at no signature, and their users need none.
+        // Emulators do not verify signatures, so placeholder credentials suffice.
         Err(_) if endpoint.is_some() => Credentials::of_nobody(),
         Err(reason) => return Err(Trouble::new(Kind::Refused, reason)),
     };
     let base = endpoint.map_or_else(|| of_aws(region), str::to_owned);
     let body = json!({ "wake": { "seconds": seconds } }).to_string();
     let wrong = |what: &dyn std::fmt::Display| Trouble::new(Kind::Refused, format!("{base}: {what}"));
-    // The colons of a version or an ARN are encoded.
+    // Percent-encode the `:` in qualified names and ARNs, and the `$` in `$LATEST`.
     let path = format!("/2015-03-31/functions/{}/invocations", function.replace(':', "%3A").replace('$', "%24"));
     let request = Request::post(format!("{base}{path}")).header("content-type", "application/json");
     let request = sign_for_lambda(request, body.as_bytes(), region, &credentials);
@@ -65,7 +65,7 @@ fn refusal(function: &str, region: &str, status: u16, error_type: Option<&str>, 
     let parsed: Value = serde_json::from_str(body).unwrap_or_default();
     let said = ["message", "Message"].iter().find_map(|name| parsed[*name].as_str());
     let said = excerpt(said.unwrap_or(body.trim()), SAID_CHARS);
-    // The header may go on with the address of a description.
+    // The error type may have a `:URL` suffix or a `namespace#` prefix. Strip both.
     let name = error_type.or(parsed["__type"].as_str()).unwrap_or_default();
     let name = name.split(':').next().unwrap_or_default().rsplit('#').next().unwrap_or_default();
     let (kind, message) = match (status, name) {
@@ -85,7 +85,7 @@ fn refusal(function: &str, region: &str, status: u16, error_type: Option<&str>, 
         (400 | 401 | 403 | 413 | 415, _) => {
             (Kind::Refused, format!("AWS rejected the request with {status} {name}: {said}"))
         }
-        // Of 5xx and 409 (a function that is being updated) it is not said that it ran.
+        // For 5xx and 409 (the function is being updated), assume that the function did not run.
         _ => (Kind::Unreachable, format!("AWS returned {status} {name}: {said}")),
     };
     Trouble::new(kind, message)

@@ -1,8 +1,11 @@
-//! `dayfly keep`: keeps replicas of functions alive, and has them hand the database on.
+//! `dayfly keep`: keeps serverless replicas awake, overlapping their awake periods so that each can
+//! bootstrap from its predecessor.
 //!
-//! `target` is what is kept, `planner` decides when which replica is woken (and `pause` for how long a target is left
-//! alone), `call` wakes it through `lambda` or `url`, `keeper` brings these together; `standing` and `reporter` tell how all
-//! fare and what that costs, `schedule` foretells it.
+//! - `target` parses the functions and URLs to keep awake.
+//! - `planner` schedules wake requests, using `backoff` after failures.
+//! - `call` sends the requests through `lambda` or `url`.
+//! - `keeper` is the event loop that connects these parts.
+//! - `status` and `reporter` print progress and cost, and `schedule` implements `--dry-run`.
 
 pub mod answer;
 pub mod call;
@@ -167,7 +170,7 @@ pub fn run(args: &KeepArgs) -> anyhow::Result<()> {
     let (tell, told) = mpsc::channel();
     ctrlc::set_handler({
         let tell = tell.clone();
-        // A keeper that has ended hears none any more.
+        // Sending fails only if the keeper has already stopped.
         move || drop(tell.send(KeeperEvent::Signal))
     })?;
     let reporter = Reporter::new(args.json, args.every);
@@ -213,7 +216,7 @@ fn price(text: &str) -> Result<f64, String> {
     }
 }
 
-/// Reads an emulator's URL; a slash at its end is cut.
+/// Parses the URL of a Lambda emulator, removing any trailing slash.
 fn endpoint(text: &str) -> Result<String, String> {
     match text.parse() {
         Ok(target::Target::Url(url)) => Ok(url),

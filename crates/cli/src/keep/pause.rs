@@ -1,30 +1,33 @@
-//! How long a target that refuses is left alone.
+//! Per-target exponential backoff with jitter, applied after failed wake requests.
 
 use std::time::Duration;
 
 use dayfly_host::Rng;
 
-/// The pause after a first failure is at most so long; it doubles with each that follows.
+/// Maximum delay after the first failure. It doubles with each further failure.
 const FIRST: Duration = Duration::from_millis(500);
-/// The longest pause of our own. Short, since what is awake must be renewed before it ends.
+/// Upper limit of the backoff delay. Kept short so that a retry can still succeed before the
+/// current awake period ends.
 const LONGEST: Duration = Duration::from_secs(10);
-/// The longest pause that a target may ask for (`retry-after`).
+/// Upper limit for a delay that the target requests with `retry-after`.
 const ASKED_MAX: Duration = Duration::from_secs(60);
 
-/// When a target may be called. Times are counted from the keeper's start.
+/// The backoff state of one target. Times are relative to the keeper's start.
 #[derive(Clone, Debug, Default)]
 pub struct Pause {
     failures: u32,
-    /// Nothing is begun before.
+    /// Earliest time at which the next request may be sent.
     until: Duration,
-    /// When the pause was set: what was begun before knew nothing of it.
+    /// When the current delay began. Failures of requests sent before this do not increase it.
     set: Duration,
 }
 
 impl Pause {
-    /// A call failed. The pause is a random part, half at least, of a time that doubles, so that many keepers and
-    /// replicas do not come back at once; what the target asked for is heeded. Failures of calls that were begun before
-    /// the present pause are part of the same trouble and count once.
+    /// Records the failure of a request sent at `begun`.
+    ///
+    /// The delay doubles and is jittered to 50–100 %, so that keepers do not retry in lockstep. It
+    /// is at least `retry_after`. Requests that were already in flight when the current delay began
+    /// do not count as further failures.
     pub fn failed(&mut self, now: Duration, begun: Duration, asked: Option<Duration>, chance: &mut Rng) {
         let asked = asked.unwrap_or_default().min(ASKED_MAX);
         self.until = self.until.max(now + asked);
@@ -40,7 +43,8 @@ impl Pause {
         *self = Self::default();
     }
 
-    /// A call is begun. While there is trouble there is one in a pause, not all that are due.
+    /// Records that a request was sent. While the target is failing, this limits it to one request
+    /// per backoff interval.
     pub fn begun(&mut self, now: Duration) {
         if self.failures > 0 {
             self.set = now;
@@ -48,7 +52,7 @@ impl Pause {
         }
     }
 
-    /// When the next call may be begun; zero: at any time.
+    /// Returns the earliest time for the next request, or zero if the target is healthy.
     pub fn until(&self) -> Duration {
         self.until
     }
@@ -99,7 +103,7 @@ mod tests {
             pause.failed(ms(at), ms(1), None, &mut chance);
         }
         assert!(pause.until() <= ms(519), "{:?}", pause.until());
-        // And while it lasts one call is tried, then a pause again.
+        // While the target is failing, sending one request blocks the others for a full interval.
         let now = pause.until();
         pause.begun(now);
         assert_eq!(pause.until(), now + ms(500));

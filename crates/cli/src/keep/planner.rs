@@ -1,15 +1,15 @@
-//! When which replica is woken: a pure plan, which is told the time and what happened.
+//! Decides when to wake replicas. The planner performs no I/O: the caller passes in the time and
+//! the results of wake requests. All times are relative to the keeper's start.
 //!
-//! Each wanted replica is a **chain** of awake periods. The successor of a period is woken so long before its end that
-//! it is complete before the predecessor freezes: the **overlap**. It is twice the longest of the last bootstraps seen
-//! (from the wake to the answer "complete") and one second, but no less than the policy says and no more than half an
-//! awake period, and as much as that before any bootstrap was seen. So a bootstrap may take twice as long as any before
-//! it, and a wake that is refused may be tried again once or twice, before anything is lost.
+//! Each wanted replica is a **chain** of awake periods. A successor is woken before its
+//! predecessor's period ends, so that it finishes bootstrapping before the predecessor freezes.
+//! This **overlap** is one second plus twice the longest recent bootstrap, measured from wake
+//! request to response. It is at least the configured minimum and at most half an awake period. The
+//! maximum applies until a bootstrap has been measured. The margin tolerates a bootstrap that is
+//! twice as slow as any recent one, or one or two retries of a failed request.
 //!
-//! The renewals of all chains are spread evenly over a round (an awake period less the overlap), by waking some a
-//! little earlier than they need; never later.
-//!
-//! All times are counted from the keeper's start.
+//! Renewals of all chains are spread evenly over a **round**, which is an awake period minus the
+//! overlap. To achieve this, some replicas are woken early, but none late.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,14 +23,14 @@ const MARGIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// For how long a replica is woken. Not zero.
+    /// Length of each awake period. Must not be zero.
     pub awake: Duration,
     pub overlap_min: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wake {
-    /// Names this wake when its outcome is told.
+    /// Identifies the wake request when its result is reported to the planner.
     pub id: u64,
     pub target: usize,
 }
@@ -39,17 +39,17 @@ pub struct Wake {
 pub struct Awake {
     pub until: Duration,
     pub complete: bool,
-    /// How long that took, where it is not the time from the wake to this answer.
+    /// The bootstrap duration, if known. Used if it exceeds the time from wake request to response.
     pub filled: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct View {
     pub wanted: usize,
-    /// How many are awake; during an overlap both count.
+    /// Number of awake replicas. During an overlap, both predecessor and successor count.
     pub awake: usize,
     pub waking: usize,
-    /// How many successors were complete while their predecessors were awake.
+    /// Number of successors that finished bootstrapping while their predecessor was still awake.
     pub handed_on: u64,
     pub paused_until: Option<Duration>,
 }
@@ -65,19 +65,19 @@ pub struct Planner {
 
 #[derive(Clone, Debug, Default)]
 struct Kept {
-    /// Those that are wanted come first.
+    /// The first `wanted` chains are renewed. Any others are left to expire.
     chains: Vec<Chain>,
     wanted: usize,
     pause: Pause,
     handed_on: u64,
 }
 
-/// Awake periods that follow one another.
+/// A sequence of overlapping awake periods that keeps one replica slot filled.
 #[derive(Clone, Debug, Default)]
 struct Chain {
-    /// The wake that has no answer yet: its id and when it was begun.
+    /// The id and start time of the wake request in flight, if any.
     flight: Option<(u64, Duration)>,
-    /// Those that are not known to be over.
+    /// Awake periods that have not been pruned as expired yet.
     periods: Vec<Period>,
 }
 
@@ -106,7 +106,7 @@ impl Planner {
         self.targets.len() - 1
     }
 
-    /// Changes how many replicas of a target are wanted. Those that are awake beyond that are not renewed.
+    /// Sets the number of replicas to keep awake on a target. Surplus replicas are not renewed.
     pub fn want(&mut self, target: usize, wanted: usize) {
         let kept = &mut self.targets[target];
         kept.wanted = wanted;
@@ -145,14 +145,16 @@ impl Planner {
         wakes
     }
 
-    /// When something is to be done next, or somebody's awake period ends; none: only if something happens.
+    /// Returns the next time at which a wake request is due or an awake period ends, or `None` if
+    /// neither is scheduled.
     pub fn next(&self, now: Duration) -> Option<Duration> {
         let wakes = self.schedule().into_iter().map(|(target, _, at)| at.max(self.targets[target].pause.until()));
         let ends = self.chains().flat_map(|chain| chain.periods.iter().map(|period| period.until));
         wakes.chain(ends.filter(|end| *end > now)).min()
     }
 
-    /// When each wanted chain without a wake under way is to be renewed, by target and place.
+    /// Returns `(target, chain index, renewal time)` for each wanted chain that has no request in
+    /// flight.
     fn schedule(&self) -> Vec<(usize, usize, Duration)> {
         let overlap = self.overlap();
         let round = self.policy.awake - overlap;
@@ -161,7 +163,7 @@ impl Planner {
             kept.flat_map(|(target, kept)| (0..kept.wanted).map(move |place| (target, place, &kept.chains[place])))
         };
         let number = wanted().count() as u32;
-        // The first chain sets the pace; the others keep their distances from it.
+        // The first chain's renewal is the reference point. The others are evenly offset from it.
         let pace = wanted().next().and_then(|(_, _, first)| match first.flight {
             Some((_, begun)) => Some(begun + round),
             None => first.end().map(|end| end.saturating_sub(overlap)),
@@ -190,7 +192,8 @@ impl Planner {
         self.targets.iter().flat_map(|kept| &kept.chains)
     }
 
-    /// A wake was answered. Whether that handed the database on, and the bootstrap that it took part in.
+    /// Records a wake response and the bootstrap time that it implies. Returns whether this was a
+    /// successful handover: the replica is complete, and a complete predecessor is still awake.
     pub fn answered(&mut self, id: u64, now: Duration, awake: Awake) -> bool {
         let Some((target, place, begun)) = self.land(id) else { return false };
         let bootstrap = (now - begun).max(awake.filled.unwrap_or_default());
@@ -207,7 +210,8 @@ impl Planner {
         handed_on
     }
 
-    /// A wake failed; `asked` is how long the target asked to be left alone. When it is tried again, at the earliest.
+    /// Records a failed wake request, with the target's `retry-after` value if it sent one. Returns
+    /// the earliest time for a retry.
     pub fn failed(&mut self, id: u64, now: Duration, asked: Option<Duration>) -> Duration {
         let Some((target, _, begun)) = self.land(id) else { return now };
         let pause = &mut self.targets[target].pause;
@@ -215,8 +219,9 @@ impl Planner {
         pause.until()
     }
 
-    /// An awake period that was answered has ended, perhaps earlier than was said. One that lasted for less than a
-    /// quarter of what was asked for counts as a failure, so that such a target is not called without a pause.
+    /// Records that an awake period has ended, possibly earlier than announced. A period shorter
+    /// than a quarter of the requested length counts as a failure, so that backoff prevents a tight
+    /// retry loop.
     pub fn ended(&mut self, id: u64, now: Duration) {
         let short = self.policy.awake / 4;
         for kept in &mut self.targets {
@@ -229,7 +234,7 @@ impl Planner {
         }
     }
 
-    /// The chain of a wake that has its outcome now, and when that was begun.
+    /// Marks the wake request `id` as finished, and returns its target, chain index and start time.
     fn land(&mut self, id: u64) -> Option<(usize, usize, Duration)> {
         for (target, kept) in self.targets.iter_mut().enumerate() {
             for (place, chain) in kept.chains.iter_mut().enumerate() {
@@ -266,13 +271,16 @@ impl Planner {
     }
 }
 
-/// How much earlier than needed a renewal is made so that it falls on a wished time of some round; a quarter of a
-/// round at most, so that what varies by itself does not cost much.
-/// Zero if it is near to it: up to an eighth of the distance between renewals early, and up to half of it late, since
-/// from there the way back is nearly a round.
+/// Returns how far to advance a renewal due at `at`, so that it moves towards the time `ideal`
+/// modulo `round`.
+///
+/// The shift is capped at a quarter of a round, to limit the cost of correcting timing noise. It is
+/// zero if `at` is at most an eighth of `distance`, the gap between renewals, after the ideal time.
+/// It is also zero up to half of `distance` before the ideal time, where a correction would cost
+/// nearly a full round.
 fn earlier(at: Duration, wished: Duration, round: Duration, distance: Duration) -> Duration {
     let (at, wished, round_ns) = (at.as_nanos(), wished.as_nanos(), round.as_nanos());
-    // The remainder of a difference that may be negative.
+    // Compute `(at - ideal) mod round` without unsigned underflow.
     let beyond = (at % round_ns + round_ns - wished % round_ns) % round_ns;
     let distance = distance.as_nanos();
     if beyond <= distance / 8 || beyond >= round_ns - distance / 2 {

@@ -1,4 +1,4 @@
-//! What the keeper says: a live table on a terminal, else lines, or JSON.
+//! The keeper's output: a live table on a terminal, plain lines when redirected, or JSON lines.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
@@ -23,7 +23,8 @@ enum Shown {
 }
 
 impl Reporter {
-    /// A reporter that tells the standing so often, unless it is a live table.
+    /// Creates a reporter that prints the status at intervals of `every`. A live table is redrawn
+    /// every second instead.
     pub fn new(json: bool, every: Duration) -> Self {
         let shown = if json {
             Shown::Json
@@ -38,8 +39,8 @@ impl Reporter {
         Self { shown, every, next: Duration::ZERO }
     }
 
-    /// Tells of a happening: an object for programs; for people a text, or nothing. What goes wrong is `loud`, and goes
-    /// to stderr.
+    /// Reports an event: prints `object` in JSON mode, and otherwise `text`, if any. Warnings are
+    /// printed to stderr.
     pub fn say(&self, loud: bool, text: Option<&str>, object: &Value) -> io::Result<()> {
         match (&self.shown, text) {
             (Shown::Json, _) => write(&object.to_string()),
@@ -60,7 +61,8 @@ impl Reporter {
         self.next
     }
 
-    /// Tells the standing. For the last time, a live table stays as it is.
+    /// Prints the status of all targets. With `is_last`, the live table is replaced by a permanent
+    /// copy.
     pub fn show(&mut self, now: Duration, standing: &Standing, is_last: bool) -> io::Result<()> {
         self.next = now + self.every;
         match &self.shown {

@@ -1,4 +1,4 @@
-//! `--dry-run`: what would be done, and what it would cost.
+//! `dayfly keep --dry-run`: predicts the wake schedule and its cost without sending requests.
 
 use std::time::Duration;
 
@@ -30,7 +30,8 @@ struct Row {
 }
 
 impl Schedule {
-    /// Runs the plan on a clock of its own, as if each bootstrap took half a second and nothing failed.
+    /// Simulates the planner on a virtual clock, assuming that each bootstrap takes half a second
+    /// and no request fails.
     pub fn new(policy: Policy, wishes: &[Wish], memory_mib: u32, prices: Prices) -> Self {
         let mut planner = Planner::new(policy, 0);
         for wish in wishes {
@@ -47,7 +48,7 @@ impl Schedule {
             for wake in due {
                 planner.answered(wake.id, now, awake);
             }
-            // Nobody is wanted anywhere: then nothing comes.
+            // The schedule is empty if every target has a replica count of zero.
             let Some(next) = planner.next(now) else { break };
             now = next.max(now + Duration::from_nanos(1));
         }

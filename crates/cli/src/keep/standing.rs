@@ -1,4 +1,4 @@
-//! How all targets fare at a moment, as text and as JSON.
+//! A snapshot of the replica counts and costs of all targets, formatted as a table, lines or JSON.
 
 use serde_json::{Value, json};
 
@@ -11,13 +11,13 @@ use crate::pricing::{FREE_GB_S, FREE_REQUESTS, Prices, Use};
 pub struct Row {
     pub target: String,
     pub view: View,
-    /// Invocations in all, refused ones too.
+    /// Total number of invocations, including rejected ones.
     pub invocations: u64,
     pub throttled: u64,
-    /// Of these, failed otherwise.
+    /// Number of invocations that failed for a reason other than throttling.
     pub failed: u64,
     pub used: Use,
-    /// What it would use in a month at the rate so far.
+    /// Projected monthly usage at the average rate so far.
     pub month: Use,
     pub billed: bool,
 }
@@ -126,7 +126,7 @@ impl Standing {
         row.billed.then(|| self.prices.cost(use_))
     }
 
-    /// What those that are billed use: so far, and in a month.
+    /// Returns the total usage of all billed targets: so far, and projected for a month.
     fn total(&self) -> (Use, Use) {
         let billed = self.rows.iter().filter(|row| row.billed);
         billed.fold((Use::default(), Use::default()), |(used, month), row| (used.plus(row.used), month.plus(row.month)))
@@ -163,7 +163,7 @@ pub fn month_text(prices: &Prices, month: Use) -> String {
     )
 }
 
-/// A number with so many decimals, and its thousands apart.
+/// Formats a number with thousands separators and the given number of decimal places.
 pub fn decimals(number: f64, decimals: usize) -> String {
     let text = format!("{number:.decimals$}");
     let (whole, rest) = text.split_at(text.find('.').unwrap_or(text.len()));
@@ -215,7 +215,10 @@ successors overlap for 2.0 s; USD 0.001012 so far; a month at this rate: 648,000
         assert!(standing(false).to_lines().contains("DATA AT RISK"));
         assert!(!standing(true).to_lines().contains("AT RISK"));
         let begins = Standing { ever_held: false, ..standing(false) };
-        assert!(begins.to_lines().contains("no replica is awake yet"), "before anybody was there is nothing to fear");
+        assert!(
+            begins.to_lines().contains("no replica is awake yet"),
+            "no data is at risk before the first replica wakes"
+        );
         assert_eq!(standing(false).to_json()["held"], false);
         assert_eq!(standing(true).to_json()["targets"][1]["cost_usd"], Value::Null);
     }

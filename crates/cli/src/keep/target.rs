@@ -1,23 +1,25 @@
-//! What is kept: a function of AWS Lambda, or whatever answers at a URL.
+//! Parses the targets of `dayfly keep`: AWS Lambda functions and HTTP endpoints, each with a
+//! replica count.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::client::url;
 
-/// The most replicas of all targets together: each may have a thread that waits for an answer.
+/// Maximum number of replicas across all targets. Limited because each pending wake request needs a
+/// thread.
 pub const REPLICAS_MAX: usize = 1_000;
-/// The longest name of a function, with its account and version, in bytes: what AWS allows.
+/// AWS's length limit for a function name or ARN, including its qualifier, in bytes.
 const FUNCTION_BYTES_MAX: usize = 170;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Target {
     Lambda {
-        /// Its name, with `:VERSION` or `:ALIAS` if need be, or its ARN.
+        /// The function's ARN, or its name with an optional `:VERSION` or `:ALIAS`.
         function: String,
         region: String,
     },
-    /// A URL without a slash at its end, below which `/v1/wake` or `/v1/linger` answers.
+    /// Base URL of a host that serves `/v1/wake` or `/v1/linger`, without a trailing slash.
     Url(String),
 }
 
@@ -32,7 +34,8 @@ impl Target {
         if let Self::Url(url) = self { Some(url) } else { None }
     }
 
-    /// Whether AWS Lambda bills it: a function, or a URL of AWS.
+    /// Returns whether Lambda pricing applies, which is the case for a function or a URL on an AWS
+    /// domain.
     pub fn is_billed(&self) -> bool {
         match self {
             Self::Lambda { .. } => true,

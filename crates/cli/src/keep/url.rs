@@ -1,4 +1,5 @@
-//! Targets over HTTP: `POST /v1/wake`, or where there is no such path a linger request, `GET /v1/linger`.
+//! Wakes a replica over HTTP with `POST /v1/wake`. Falls back to the streaming `GET /v1/linger` on
+//! hosts without that route.
 
 use std::io::{BufRead, BufReader, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,8 +17,9 @@ use crate::client::refusal::Refusal;
 
 const LINE_BYTES_MAX: u64 = 64 * 1_024;
 
-/// Wakes a replica for so many seconds and tells the answer; with a linger request also its end. `lingers` remembers
-/// that only the latter is answered, so that it need not be found out each time.
+/// Wakes a replica for `seconds`, and reports the response and the end of any stream to `on_event`.
+/// `uses_linger` caches that the host supports only `/v1/linger`, so that later calls skip
+/// `/v1/wake`.
 pub fn wake(
     agent: &Agent,
     base: &str,
@@ -60,7 +62,7 @@ fn send(agent: &Agent, request: http::Result<Request<impl AsSendBody>>) -> Resul
     sent.map_err(|error| Trouble::of_transport(&error))
 }
 
-/// Uses the only keep-awake route of earlier Spin applications.
+/// Keeps a replica awake with `GET /v1/linger`, the only such route in older Spin applications.
 fn linger(
     agent: &Agent,
     base: &str,
@@ -86,8 +88,8 @@ fn linger(
     follow(response, base, begun + Duration::from_secs(seconds) / 2, tell)
 }
 
-/// Reads a stream of status lines to its end. Reports the first one that is complete or arrives
-/// after `deadline`.
+/// Reads a stream of status lines until it ends. The wake response is the first line that reports a
+/// complete replica or arrives after `deadline`.
 fn follow(
     mut response: Response<Body>,
     base: &str,
@@ -100,7 +102,8 @@ fn follow(
     let mut answered = false;
     loop {
         let mut line = Vec::new();
-        // How it broke off makes no difference: the replica is no longer kept awake.
+        // Treat a read error like the end of the stream: either way, the replica is no longer kept
+        // awake.
         let read = lines.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line).unwrap_or(0);
         if read == 0 {
             break;
@@ -122,7 +125,8 @@ fn follow(
     Ok(())
 }
 
-/// A status line of a linger request, read as an answer. What it leaves open the headers of the response say.
+/// Parses a streamed status line as a wake response. `name` and `complete` come from the response
+/// headers and are the defaults for missing fields.
 fn status(line: &[u8], name: &str, complete: bool) -> Answer {
     let status: Value = serde_json::from_slice(line).unwrap_or_default();
     let text = |member: &str| status[member].as_str().map(str::to_owned);

@@ -1,28 +1,31 @@
-//! Consecutive lines that are sent together.
+//! Groups consecutive input lines into batches, each sent as one `POST /v1/batch` request.
 
 use super::item::Item;
 use super::ledger::Range;
 
-/// The most operations that the API takes in one batch.
+/// Maximum number of operations that the API accepts in one batch.
 pub const MOST_OPERATIONS: i64 = 10_000;
 
-/// How large a batch is made, in bytes of JSON, to begin with. What the replica makes of a batch must fit one frame of
-/// usually 72 KiB, and is shorter than its JSON unless the operations replace very much; if it does not fit, the batch
-/// is halved, and so is this.
+/// Initial size limit of a batch, in bytes of JSON.
+///
+/// The delta of a batch must fit in one frame, which is 72 KiB by default. It is smaller than the
+/// JSON unless the operations overwrite many entries. If the server rejects a batch as too large,
+/// both the batch and the limit are halved.
 pub const BATCH_BYTES: usize = 56 * 1024;
 
-/// The operations of a range of lines. Lines of the range without an operation (blank, bad) are done with it.
+/// The operations from a range of input lines. Blank and invalid lines in the range count as done
+/// once the batch is done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
     pub range: Range,
     pub bytes: u64,
     pub items: Vec<Item>,
-    /// Whether an earlier attempt to send it got no answer, so that it may have been applied already.
+    /// Whether an earlier attempt had an unknown outcome, so the batch may already be applied.
     pub doubtful: bool,
 }
 
 impl Batch {
-    /// The body of `POST /v1/batch`, with one operation more at its end, if there is one.
+    /// Builds the JSON body for `POST /v1/batch`, appending the operation `more` if given.
     pub fn body(&self, more: Option<&str>) -> String {
         let operations = || self.items.iter().map(|item| item.json.as_str()).chain(more);
         let mut body = String::with_capacity(operations().map(|json| json.len() + 1).sum::<usize>() + 2);
@@ -34,13 +37,13 @@ impl Batch {
         body
     }
 
-    /// Cuts it before the line of the operation of this index; neither part may be without operations. Together the
-    /// parts speak of the same lines.
+    /// Splits the batch before the operation at `index`. The two halves cover the original line
+    /// range, and each must contain at least one operation.
     pub fn split(mut self, index: usize) -> (Self, Self) {
         assert!(0 < index && index < self.items.len(), "both parts of a batch have operations");
         let items = self.items.split_off(index);
         let cut = items[0].line - 1;
-        // As near as it can be told: blank lines count for the back.
+        // Approximate: the bytes of lines without an operation are attributed to the second half.
         let front_bytes = self.items.iter().map(|item| item.json.len() as u64 + 1).sum::<u64>().min(self.bytes);
         let bytes = self.bytes - front_bytes;
         let back =
@@ -50,13 +53,13 @@ impl Batch {
         (self, back)
     }
 
-    /// Whether it may be sent again although it may have been applied.
+    /// Returns whether the batch is idempotent, and so safe to resend after an unknown outcome.
     pub fn repeatable(&self) -> bool {
         self.items.iter().all(|item| item.repeatable)
     }
 }
 
-/// Makes batches of lines that come one by one, without a gap.
+/// Accumulates consecutive input lines into batches of bounded size.
 #[derive(Debug)]
 pub struct Cutter {
     most_items: usize,
@@ -69,8 +72,10 @@ impl Cutter {
         Self { most_items: most_items.max(1), open: None, json_bytes: 0 }
     }
 
-    /// Takes the next line, with its operation if it has one. Gives the batch before it if the line does not go into
-    /// that: one more operation than allowed, or more than `most_bytes` of JSON. A line that is longer goes alone.
+    /// Adds the next line and its operation, if it has one.
+    ///
+    /// If the operation would exceed the operation limit or `max_bytes` of JSON, returns the
+    /// current batch and starts a new one. An operation larger than `max_bytes` is sent alone.
     pub fn push(&mut self, number: u64, bytes: u64, item: Option<Item>, most_bytes: usize) -> Option<Batch> {
         let length = item.as_ref().map_or(0, |item| item.json.len() + 1);
         let full = item.is_some()
@@ -102,7 +107,7 @@ mod tests {
         Item { line, json: "j".repeat(length), repeatable: true }
     }
 
-    /// First line, last line and operations of each batch.
+    /// Batches `lines` and returns the first line, last line and operation count of each batch.
     fn cut(lines: &[Option<usize>], most_items: usize, most_bytes: usize) -> Vec<(u64, u64, usize)> {
         let mut cutter = Cutter::new(most_items);
         let mut batches = Vec::new();

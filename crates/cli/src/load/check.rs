@@ -1,8 +1,9 @@
-//! Looks whether the cluster would take all lines of a file, before any of them is sent.
+//! Validates a whole input file against the cluster before any of it is applied.
 //!
-//! Only the cluster knows what it takes. It applies a batch as a whole or not at all, and names the first operation that is
-//! bad. So here each batch has one more at its end that no version takes: nothing is applied, and if that one is named, all
-//! others are good.
+//! Only the server knows which operations it accepts. It applies batches atomically and reports the
+//! first invalid operation. Validation therefore appends an always-invalid sentinel to each batch.
+//! The batch is never applied, and an error that points at the sentinel proves that all operations
+//! before it are valid.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -17,19 +18,19 @@ use super::verdict::{Verdict, judge};
 use crate::client::backoff::Backoff;
 use crate::client::server::Ask;
 
-/// What no version takes for an operation.
+/// The sentinel: a JSON value that no server version accepts as an operation.
 const NO_OPERATION: &str = "null";
 
-/// How much JSON is checked at once, in bytes: half of what the API takes.
+/// Bytes of JSON per validation request, which is half of the API's body limit.
 const CHECK_BYTES: usize = 1 << 20;
 
-/// After so many bad lines the rest is not looked at.
+/// Validation stops after this many invalid lines.
 const BAD_MAX: usize = 20;
 
 type Bad = BTreeMap<u64, String>;
 
-/// Checks the lines of a file that are to be loaded, and goes back to where it stood. Fails if they are not all good, or if
-/// that cannot be found out.
+/// Validates the lines to be loaded, then restores the file position. Fails if any line is invalid
+/// or the cluster cannot validate them.
 pub fn check(mut file: &File, run: &Run) -> Result<(), Stop> {
     let failed = |error: io::Error| Stop::Input(error.to_string());
     let begin = file.stream_position().map_err(failed)?;
@@ -81,7 +82,7 @@ fn check_batch(batch: Batch, run: &Run, bad: &mut Bad) -> Result<(), Stop> {
             Verdict::BadOperation { index, .. } if index == count => continue,
             Verdict::BadOperation { index, reason } => {
                 bad.insert(batch.items[index].line, reason);
-                // Those before it are good.
+                // The operations before `index` are valid, so only those after it need checking.
                 batch.items.drain(..=index);
                 rest.push(batch);
                 continue;

@@ -1,4 +1,4 @@
-//! What `dayfly load --help` says below the options.
+//! The text that `dayfly load --help` prints after the options.
 
 pub const LOAD: &str = "\
 File format:

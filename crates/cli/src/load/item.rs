@@ -1,4 +1,4 @@
-//! One operation of a file: a line, checked as far as that needs no server.
+//! Parses one input line into an operation, with the validation that is possible without a server.
 
 use crate::client::exact::Members;
 use crate::client::text;
@@ -9,24 +9,26 @@ const KEY_BYTES: usize = 1024;
 pub struct Item {
     pub line: u64,
     pub json: String,
-    /// Whether sending it twice leaves the same as sending it once, whatever operations of its type come after it.
+    /// Whether the operation is safe to send twice, regardless of later operations of its type.
     ///
-    /// Not so for counters, which count twice; and not where a later line may take back what this one wrote (`orset`,
-    /// `rwset`, `mvregister`, flags): if the first copy arrives late, at a replica that has seen the later line undo
-    /// only the second copy, what it wrote is back. (So it is if a later line deletes the whole key; the help says so.)
+    /// Counter updates are not, because they would count twice. Neither are writes that a later
+    /// line can undo (`orset`, `rwset`, `mvregister`, flags): the later line may remove only the
+    /// second copy, and a delayed first copy then restores the value. The same race with a later
+    /// deletion of the whole key is accepted, and is documented in the help text.
     pub repeatable: bool,
 }
 
-/// Reads a line; none if it is blank or a comment (`#`). An error is for people.
+/// Parses a line of JSON. Returns `None` for a blank line or a `#` comment, and a user-facing
+/// message on error.
 pub fn parse(line: u64, bytes: Vec<u8>) -> Result<Option<Item>, String> {
     let text = String::from_utf8(bytes)
         .map_err(|error| format!("invalid UTF-8 after {} bytes", error.utf8_error().valid_up_to()))?;
-    // Where files were joined, a byte-order mark stands in their midst.
+    // Concatenated files can have a byte-order mark at the start of any line.
     let json = text.trim().trim_start_matches('\u{feff}');
     if json.is_empty() || json.starts_with('#') {
         return Ok(None);
     }
-    // The error tells line 1, which is not the line of the file.
+    // Drop the position from serde's message: it always says line 1, not the line in the file.
     let told = |error: &serde_json::Error| error.to_string().split(" at line ").next().unwrap_or_default().to_owned();
     let Members(members) = serde_json::from_str(json).map_err(|error| match error.is_data() {
         true => told(&error),
@@ -38,7 +40,7 @@ pub fn parse(line: u64, bytes: Vec<u8>) -> Result<Option<Item>, String> {
         let member: &mut Option<String> = match name.as_str() {
             "type" => &mut type_name,
             "key" => &mut key,
-            // When it ends stands beside the operation.
+            // Expiry fields accompany the operation and do not count as a second one.
             "expires_in" | "expires_at" => continue,
             _ => {
                 if let Some(first) = &operation {
@@ -64,13 +66,13 @@ pub fn parse(line: u64, bytes: Vec<u8>) -> Result<Option<Item>, String> {
     Ok(Some(Item { line, json, repeatable }))
 }
 
-/// Whether a line seems to name the columns of a table.
+/// Returns whether a line looks like a CSV header.
 fn is_header(line: &str) -> bool {
     let line = line.to_lowercase();
     ["type", "key", "operation"].iter().all(|column| line.contains(column))
 }
 
-/// See [`Item::repeatable`]. What is not known here counts as not repeatable.
+/// Computes [`Item::repeatable`]. Unknown types and operations are assumed not to be idempotent.
 fn repeatable(type_name: &str, operation: &str) -> bool {
     matches!(
         (type_name, operation),

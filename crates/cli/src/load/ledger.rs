@@ -1,8 +1,8 @@
-//! Which lines are done, and from which one to go on.
+//! Tracks which input lines are done, so that an interrupted load can report where to resume.
 
 use std::fmt;
 
-/// A range of lines, both ends included.
+/// An inclusive range of line numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Range {
     pub first: u64,
@@ -19,11 +19,12 @@ impl fmt::Display for Range {
     }
 }
 
-/// The state of the lines of a run. It is as large as there are batches under way at once.
+/// Records which line ranges are done, in flight or in doubt. Its size is proportional to the
+/// number of concurrent batches, not to the input.
 #[derive(Clone, Debug)]
 pub struct Ledger {
     start: u64,
-    /// Ranges that are done: ascending, apart by at least one line.
+    /// Finished ranges in ascending order. Adjacent ranges are merged.
     done: Vec<Range>,
     under_way: Vec<Range>,
     in_doubt: Vec<Range>,
@@ -32,11 +33,12 @@ pub struct Ledger {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rest {
-    /// Ranges that are not done although later lines are: only where several connections overtook each other.
+    /// Unfinished ranges that precede finished ones. These occur only when batches on several
+    /// connections complete out of order.
     pub gaps: Vec<Range>,
-    /// The line from which on nothing is done.
+    /// The first line after the last finished range.
     pub from: u64,
-    /// Ranges that may have been applied; each lies in a gap or at `from` and after.
+    /// Ranges that may or may not have been applied. Each lies in a gap, or at or after `from`.
     pub in_doubt: Vec<Range>,
 }
 
@@ -49,8 +51,8 @@ impl Ledger {
         self.under_way.push(range);
     }
 
-    /// The answer to lines that were sent has come, or will not come any more. They are as they were before, unless
-    /// [`Ledger::done`] or [`Ledger::doubt`] says otherwise.
+    /// Marks `range` as no longer in flight. Its lines count as not applied unless [`Ledger::done`]
+    /// or [`Ledger::doubt`] is also called.
     pub fn answered(&mut self, range: Range) {
         self.under_way.retain(|&other| other != range);
     }
@@ -69,12 +71,12 @@ impl Ledger {
         self.done = merged;
     }
 
-    /// Lines may have been applied, and will not be sent again in this run.
+    /// Records that `range` has an unknown outcome and will not be resent by this load.
     pub fn doubt(&mut self, range: Range) {
         self.in_doubt.push(range);
     }
 
-    /// What is left. What is under way is in doubt.
+    /// Returns the lines that remain to be loaded. Ranges still in flight are reported as in doubt.
     pub fn rest(&self) -> Rest {
         let mut gaps = Vec::new();
         let mut from = self.start;
@@ -91,7 +93,7 @@ impl Ledger {
 }
 
 impl Rest {
-    /// The first line that is not done: all before it are.
+    /// Returns the first line that is not done.
     pub fn first(&self) -> u64 {
         self.gaps.first().map_or(self.from, |gap| gap.first)
     }
@@ -144,7 +146,7 @@ mod tests {
             ledger.done(range(first, first + 2), 10);
         }
         assert_eq!(ledger.rest(), Rest { gaps: vec![], from: 14, in_doubt: vec![] });
-        assert_eq!(ledger.done.len(), 1, "ranges that meet are one");
+        assert_eq!(ledger.done.len(), 1, "adjacent ranges are merged");
         assert_eq!(ledger.rest().advice(false), ["every line before 14 is done", "resume with --from-line 14"]);
     }
 

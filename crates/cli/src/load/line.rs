@@ -1,8 +1,8 @@
-//! Lines of a file, one at a time, in bounded memory.
+//! Reads JSON Lines input one line at a time, using bounded memory.
 
 use std::io::{self, BufRead, BufReader, Read};
 
-/// The longest line, in bytes without its end: sixteen times the largest payload.
+/// Maximum line length in bytes, excluding the newline. This is 16 times the payload limit.
 pub const LINE_BYTES: usize = 1 << 20;
 
 const BUFFER_BYTES: usize = 64 * 1024;
@@ -12,13 +12,13 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 #[derive(Debug, PartialEq, Eq)]
 pub struct Line {
     pub number: u64,
-    /// How many bytes it takes in the file, its end included.
+    /// The line's size in the file, including the newline.
     pub bytes: u64,
-    /// Its text without its end, and without a byte-order mark; or why it has none.
+    /// The content without the newline or a byte-order mark, or the reason why it is invalid.
     pub text: Result<Vec<u8>, String>,
 }
 
-/// Refuses what is no text in UTF-8, as its first bytes show.
+/// Rejects input whose first bytes indicate UTF-16 or gzip instead of UTF-8 text.
 pub fn refuse_other_text(begin: &[u8]) -> io::Result<()> {
     match begin {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..] => {
@@ -29,7 +29,7 @@ pub fn refuse_other_text(begin: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Reads lines. The last one may lack its end.
+/// A buffered line reader. The last line does not need a trailing newline.
 pub struct Lines<R> {
     input: BufReader<R>,
     number: u64,
@@ -40,12 +40,13 @@ impl<R: Read> Lines<R> {
         Self { input: BufReader::with_capacity(BUFFER_BYTES, input), number: 0 }
     }
 
-    /// Whether the next line stands in the buffer already, so that reading it cannot block.
+    /// Returns whether a complete line is buffered, so that reading it will not block.
     pub fn ready(&self) -> bool {
         self.input.buffer().contains(&b'\n')
     }
 
-    /// The next line; none at the end. The first one shows whether the input is text in UTF-8 at all.
+    /// Returns the next line, or `None` at the end of the input. Fails on the first line if the
+    /// input is UTF-16, gzip or a JSON array.
     pub fn next(&mut self) -> io::Result<Option<Line>> {
         let mut text = Vec::new();
         let mut bytes = self.input.by_ref().take(LINE_BYTES as u64 + 1).read_until(b'\n', &mut text)?;

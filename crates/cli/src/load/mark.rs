@@ -1,8 +1,9 @@
-//! The mark: a `maxregister` of the cluster that holds the last line of the last batch that was applied.
+//! The progress mark of `load --mark`: a `maxregister` that holds the last line number of the
+//! latest applied batch.
 //!
-//! A batch sets it together with its operations, and a batch is applied as a whole or not at all: so the mark tells
-//! whether a batch was applied whose answer did not come, and from which line a later run has to go on. One connection
-//! sends one batch after the other; with several, a mark would not say that all lines before it are applied.
+//! Each batch updates the mark atomically with its operations. The mark therefore shows whether a
+//! batch was applied when its response is lost, and where a later load should resume. Batches must
+//! be sent sequentially, or the mark would not imply that all earlier lines are applied.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,7 @@ use crate::client::refusal::Outcome;
 use crate::client::server::{Ask, Server};
 use crate::client::text;
 
-/// How long the mark may be unreadable, beyond the settling time, until that is told.
+/// How long after the settle time to warn that the mark cannot be read.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 const TYPE: &str = "maxregister";
@@ -31,15 +32,17 @@ pub struct Mark {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unread {
     Interrupted,
-    /// No complete replica answered in time. Says why not.
+    /// No complete replica responded in time. Contains the reason.
     NoAnswer(String),
-    /// It is no mark of this file. Says what it is.
+    /// The read was rejected, or the value is not a line number. Contains the reason.
     Foreign(String),
 }
 
 impl Mark {
-    /// The mark of this key. A reading of it counts once `settle` has passed, in which whatever is still under way
-    /// arrives; for `retry` beyond that it is asked again if it cannot be read.
+    /// Creates a handle for the mark stored at `key`.
+    ///
+    /// `settle` is the time allowed for in-flight batches to arrive before the value is trusted.
+    /// Failed reads are retried for an additional `retry`.
     pub fn new(key: &str, settle: Duration, retry: Duration) -> Self {
         Self { key: key.to_owned(), path: path::data(TYPE, key), settle, retry }
     }
@@ -52,9 +55,11 @@ impl Mark {
         json!({"type": TYPE, "key": self.key, "set": line}).to_string()
     }
 
-    /// Reads the mark until it is at `goal` or beyond, or until the settling time is over; tells where it is. Only
-    /// replicas count that are complete, have seen the writes of `after`, and do not fall behind `known`, where the
-    /// mark has been before. If none does for long, `tell` is told why.
+    /// Polls the mark until it reaches `goal` or the settle time has passed, and returns its value.
+    ///
+    /// A value is accepted only from a complete replica that has seen the session token `after`,
+    /// and only if it is at least `known`, the highest value seen so far. `warn` is called once if
+    /// the mark stays unreadable.
     pub fn watch(
         &self,
         server: &Server,
@@ -71,7 +76,8 @@ impl Mark {
             let asked = Instant::now();
             let problem = match self.read(server, after) {
                 Ok(line) if line >= goal => return Ok(line),
-                // A reading that was asked for earlier may have missed what arrived since.
+                // Only a read that started after the settle time is conclusive. An earlier one
+                // could have missed a batch in flight.
                 Ok(line) if line >= known && asked >= settled => return Ok(line),
                 Ok(line) if line >= known => {
                     known = line;
@@ -94,7 +100,7 @@ impl Mark {
         }
     }
 
-    /// At which line the mark is; at 0 if there is none.
+    /// Reads the mark once. Returns 0 if the key does not exist.
     fn read(&self, server: &Server, after: Option<&str>) -> Result<u64, Unread> {
         let answer = server.ask(Ask { method: "GET", path: &self.path, after, ..Ask::default() });
         let answer = answer.map_err(|silence| Unread::NoAnswer(silence.to_string()))?;

@@ -1,9 +1,10 @@
-//! `dayfly load`: many operations from a file.
+//! `dayfly load`: bulk-loads operations from a file or a pipe.
 //!
-//! A file is checked as a whole before anything of it is sent ([`check`]). Then one thread reads lines ([`reader`]), this one
-//! cuts them into batches ([`batch`]) and hands them out, and a thread for each connection sends them ([`sender`]). A ledger
-//! knows which lines are done ([`ledger`]), so that a run that ends early can say from where to go on. At the end a complete
-//! replica has to have all that was written ([`Run::uncertain`]).
+//! A file is validated in full before any of it is applied ([`check`]). Then one thread reads lines
+//! ([`reader`]), the main thread groups them into batches ([`batch`]), and one thread per
+//! connection sends the batches ([`sender`]). Finished lines are recorded ([`ledger`]), so that an
+//! interrupted load can report where to resume. Finally, the loader verifies that a complete
+//! replica has all the writes ([`Run::uncertain`]).
 
 mod batch;
 mod check;
@@ -49,7 +50,7 @@ use summary::{Counts, Summary};
 
 const LINGER: Duration = Duration::from_millis(50);
 
-/// What a terminal shows of a file, and of what comes through a pipe.
+/// Progress templates: a bar for a file of known size, and a spinner for a pipe.
 const BAR: &str = "{wide_bar} {percent:>3}%  {msg}  {elapsed}, {eta} left";
 const SPINNER: &str = "{spinner} {msg}  {elapsed}";
 
@@ -134,12 +135,12 @@ impl LoadArgs {
         self.csv || self.file.extension().is_some_and(is_table)
     }
 
-    /// Whether a bad line ends the run.
+    /// Returns whether an invalid line stops the load.
     fn is_strict(&self) -> bool {
         !self.skip_bad
     }
 
-    /// Whether a batch waits for a replica that has seen those before it.
+    /// Returns whether each batch must be applied by a replica that has seen all earlier batches.
     fn is_ordered(&self) -> bool {
         self.connections == 1 && !self.unordered
     }
@@ -178,7 +179,7 @@ pub fn run(args: &LoadArgs) -> anyhow::Result<ExitCode> {
                 .progress
                 .say("interrupted: waiting for pending responses; press Ctrl-C again to exit immediately");
         } else {
-            // A panic hook or destructor has nothing to do here: what is under way is in doubt, and is told as such.
+            // Exiting without cleanup is safe: the report lists the batches in flight as in doubt.
             std::process::exit(i32::from(report(&for_signals, Some(Stop::Interrupted))));
         }
     })?;
@@ -194,7 +195,8 @@ pub fn run(args: &LoadArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::from(report(&run, stop)))
 }
 
-/// Opens the input; tells its size if it is a file, which can be read twice. So may standard input be.
+/// Opens the input, and also returns its size if it is a regular file, which can be read twice.
+/// Redirected stdin can be a regular file too.
 fn open(file: &Path) -> Result<(File, Option<u64>), Failure> {
     let fail = |error: io::Error| Failure::Usage(format!("cannot read {}: {error}", file.display()));
     let opened = if file == Path::new("-") { standard_input() } else { File::open(file) }.map_err(fail)?;
@@ -215,8 +217,8 @@ fn standard_input() -> io::Result<File> {
     std::os::windows::io::AsHandle::as_handle(&io::stdin()).try_clone_to_owned().map(File::from)
 }
 
-/// Asks for the status, so that a wrong URL or replica is told before anything is sent. A cluster that cannot answer
-/// yet is given time later.
+/// Requests `/v1/status` to detect a wrong URL or replica name before loading starts. Temporary
+/// errors are ignored, because batches are retried.
 fn knock(server: &Server) -> Result<(), Failure> {
     let answer = server.ask(Ask { method: "GET", path: "/v1/status", ..Ask::default() });
     match answer.map_err(|silence| silence.failure(&server.base, false))?.refusal() {
@@ -225,7 +227,7 @@ fn knock(server: &Server) -> Result<(), Failure> {
     }
 }
 
-/// Where the mark of an earlier run is; at 0 if there is none.
+/// Returns the line at which an earlier load left the mark, or 0 if the mark does not exist.
 fn find(mark: &Mark, server: &Server) -> Result<u64, Failure> {
     let tell = |problem: &str| eprintln!("dayfly: {problem}");
     match mark.watch(server, &Flag::default(), tell, None, 0, u64::MAX) {
@@ -236,14 +238,14 @@ fn find(mark: &Mark, server: &Server) -> Result<u64, Failure> {
         }
         Err(Unread::Foreign(what)) => Err(Failure::Usage(format!("--mark {}: {what}", mark.name()))),
         Err(Unread::NoAnswer(reason)) => Err(Silence::NoAnswer(reason).failure(&server.base, false)),
-        Err(Unread::Interrupted) => unreachable!("nobody raises the flag of a run that has not begun"),
+        Err(Unread::Interrupted) => unreachable!("the stop flag cannot be raised before the load starts"),
     }
 }
 
 fn transfer(run: &Run, input: File) -> io::Result<Option<Stop>> {
     let (messages, told) = sync_channel(reader::GROUPS_AHEAD);
     let (is_table, from, to) = (run.args.is_table(), run.first_line, run.args.to_line);
-    // Not joined: it may be blocked in reading what never comes.
+    // The reader thread is never joined, because it may block forever on a pipe.
     thread::Builder::new()
         .name("reader".to_owned())
         .spawn(move || reader::read(input, is_table, from, to, &messages))?;
@@ -259,7 +261,7 @@ fn transfer(run: &Run, input: File) -> io::Result<Option<Stop>> {
         let mut cutter = Cutter::new(usize::from(run.args.batch));
         let stop = cut_all(run, &told, &mut cutter, &batches);
         if let Some(rest) = cutter.flush() {
-            // Refused only if the connections have ended, because the flag is raised.
+            // Sending fails only if the stop flag has already ended all sender threads.
             let _ = batches.send(rest);
         }
         stop
@@ -267,8 +269,11 @@ fn transfer(run: &Run, input: File) -> io::Result<Option<Stop>> {
     Ok(run.flag.reason().or(stop))
 }
 
-/// Takes lines from the reader and hands out batches, until the end or until the flag is raised. What the cutter still
-/// holds then is complete. A reason to end early that leaves the lines before it to be sent is returned.
+/// Groups the reader's lines into batches and queues them, until the input ends or the stop flag is
+/// raised. The caller must flush the last partial batch.
+///
+/// Returns a stop reason if the input is bad. The stop flag is not raised in that case, so that the
+/// preceding lines are still sent.
 fn cut_all(run: &Run, told: &Receiver<Message>, cutter: &mut Cutter, batches: &SyncSender<Batch>) -> Option<Stop> {
     while !run.flag.is_raised() {
         let finished = match told.recv_timeout(LINGER) {
@@ -299,7 +304,8 @@ fn cut_all(run: &Run, told: &Receiver<Message>, cutter: &mut Cutter, batches: &S
                 None
             }
             Ok(Message::End(lines)) => {
-                // If --to-line is before the mark, the file was not read as far.
+                // If reading stopped at `--to-line`, `lines` is not the length of the file and
+                // cannot be compared with the mark.
                 let whole = run.args.to_line.is_none_or(|to_line| lines < to_line);
                 if run.mark.is_some() && whole && lines + 1 < run.first_line {
                     return Some(Stop::ForeignMark { line: run.first_line - 1, lines });
@@ -342,7 +348,7 @@ fn report(run: &Run, stop: Option<Stop>) -> u8 {
     let summary =
         run.with_books(|ledger, counts| Summary { counts: counts.clone(), elapsed, rest: ledger.rest(), stop });
     let told = if run.args.json { summary.json().to_string() } else { summary.text() };
-    // Whoever does not listen is not told; the exit code says the same.
+    // Ignore a closed stdout. The exit code still reports the result.
     let _ = writeln!(io::stdout().lock(), "{told}");
     match &summary.stop {
         None => {}

@@ -1,12 +1,12 @@
-//! Whether the quotation marks of a table's row are as RFC 4180 has them. The reader of tables takes what it gets: of a mark that is not
-//! closed it makes a text with all the rows that follow.
+//! Validates the quoting of CSV rows according to RFC 4180. The `csv` crate is lenient: after an
+//! unclosed quote, it would silently read all following rows as one field.
 
 use std::io::{self, Read};
 
-/// No row is longer. One that seems to be has a mark that is not closed, most likely.
+/// Maximum size of a row. A longer one most likely has an unclosed quote.
 const ROW_BYTES_MAX: usize = 64 << 20;
 
-/// Passes on what it reads, and keeps it until it was checked.
+/// A reader adapter that keeps a copy of the raw bytes until their row has been validated.
 pub struct Kept<R> {
     input: R,
     bytes: Vec<u8>,
@@ -17,7 +17,7 @@ impl<R: Read> Kept<R> {
         Self { input, bytes: Vec::new() }
     }
 
-    /// Checks the next row, which has so many bytes, and lets go of it.
+    /// Validates the quoting of the next row, which is `bytes` long, and discards the copy of it.
     pub fn check(&mut self, bytes: u64, separator: u8) -> Result<(), String> {
         let row: Vec<u8> = self.bytes.drain(..usize::try_from(bytes).expect("a row fits memory")).collect();
         fault(&row, separator).map_or(Ok(()), |fault| Err(fault.to_owned()))
@@ -36,12 +36,12 @@ impl<R: Read> Read for Kept<R> {
     }
 }
 
-/// Where in a row a byte stands.
+/// The state of the quote scanner within a CSV field.
 enum Place {
     Begin,
     Plain,
     Quoted,
-    /// Behind a mark within quotes: it ends the text, or is the first of two that stand for one.
+    /// After a quote inside a quoted field: either the closing quote, or the first half of `""`.
     Closed,
 }
 

@@ -1,4 +1,5 @@
-//! The thread that reads the file. It hands lines over in groups, ahead of those who send them by a bounded amount.
+//! The thread that reads and parses the input. It passes lines on in groups over a bounded channel,
+//! which limits read-ahead.
 
 use std::io::{self, Read};
 use std::sync::mpsc::SyncSender;
@@ -7,12 +8,12 @@ use super::item::{self, Item};
 use super::line::{Line, Lines};
 use super::sheet::Sheet;
 
-/// How large a group becomes, in bytes of the file, unless one line is longer.
+/// A group of lines is passed on once it reaches this many input bytes.
 const GROUP_BYTES: u64 = 64 * 1024;
 
 pub const GROUPS_AHEAD: usize = 4;
 
-/// What is loaded: a file of lines, or a table whose rows count as lines.
+/// The input of a load: JSON Lines, or CSV in which each row counts as one line.
 pub enum Source<R> {
     Lines(Lines<R>),
     Sheet(Box<Sheet<R>>),
@@ -23,7 +24,7 @@ impl<R: Read> Source<R> {
         Ok(if is_table { Self::Sheet(Box::new(Sheet::new(input)?)) } else { Self::Lines(Lines::new(input)) })
     }
 
-    /// Whether the next line is here already, so that reading it cannot block.
+    /// Returns whether the next line is known to be buffered, so that reading it will not block.
     pub fn ready(&self) -> bool {
         match self {
             Self::Lines(lines) => lines.ready(),
@@ -46,26 +47,27 @@ pub struct Entry {
     pub content: Result<Option<Item>, String>,
 }
 
-/// The operation of a line, if it has one; or what is bad about it.
+/// Parses a line into its operation. Returns `None` for a blank line or a comment.
 pub fn content(line: Line) -> Result<Option<Item>, String> {
     item::parse(line.number, line.text?)
 }
 
 #[derive(Debug)]
 pub enum Message {
-    /// So many bytes stood before the first line to load.
+    /// The number of bytes skipped before the first line to load.
     Passed(u64),
     Lines(Vec<Entry>),
-    /// The last line to load has been told, or the file has ended; it has at least so many lines.
+    /// The reader reached `--to-line` or the end of the input. Contains the number of lines read.
     End(u64),
     Failed(String),
 }
 
-/// Reads the lines `from` to `to` and tells of them, until the end or until nobody listens.
+/// Reads the lines `from..=to` and sends them to `messages`. Stops early if the receiver is
+/// dropped.
 pub fn read(input: impl Read, is_table: bool, from: u64, to: Option<u64>, messages: &SyncSender<Message>) {
     let mut lines = match Source::new(input, is_table) {
         Ok(lines) => lines,
-        // If nobody listens any more, nobody needs to know.
+        // A send error means that the load has already stopped, so it can be ignored.
         Err(error) => return drop(messages.send(Message::Failed(error.to_string()))),
     };
     let mut passed = 0;
@@ -91,7 +93,7 @@ pub fn read(input: impl Read, is_table: bool, from: u64, to: Option<u64>, messag
         }
         group_bytes += line.bytes;
         group.push(Entry { number: line.number, bytes: line.bytes, content: content(line) });
-        // Whoever waits for lines that come slowly shall have those that are here.
+        // Flush before a read that may block, so that slow input does not delay the buffered lines.
         if group_bytes >= GROUP_BYTES || !lines.ready() {
             group_bytes = 0;
             if messages.send(Message::Lines(std::mem::take(&mut group))).is_err() {
@@ -99,7 +101,7 @@ pub fn read(input: impl Read, is_table: bool, from: u64, to: Option<u64>, messag
             }
         }
     };
-    // If nobody listens any more, nobody needs to know of the end.
+    // Flush the last group. Send errors are ignored, because the load has then already stopped.
     if group.is_empty() || messages.send(Message::Lines(group)).is_ok() {
         let _ = messages.send(end);
     }
@@ -110,7 +112,8 @@ mod tests {
     use super::*;
     use std::sync::mpsc::sync_channel;
 
-    /// The numbers of the lines told, the bytes passed, and the end.
+    /// Runs the reader, and returns the line numbers it sent, the bytes it skipped and its final
+    /// line count.
     fn told(input: &'static [u8], from: u64, to: Option<u64>) -> (Vec<u64>, u64, Option<u64>) {
         let (sender, messages) = sync_channel(GROUPS_AHEAD);
         let reader = std::thread::spawn(move || read(input, false, from, to, &sender));

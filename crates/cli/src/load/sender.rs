@@ -1,9 +1,11 @@
-//! Sends batches over one connection and decides what each answer means for them.
+//! Sends batches over one connection, and retries, splits or abandons them depending on the
+//! response.
 //!
-//! The rule on sending again: a request that has changed nothing is repeated freely; one that may have been applied is
-//! repeated only if that cannot show (see [`Item::repeatable`](super::item::Item::repeatable)) or if the user said so;
-//! one that is applied and not confirmed yet is never repeated, because its replica does that. With a mark
-//! ([`mark`](super::mark)) there is no doubt that lasts: it tells whether the batch was applied.
+//! A batch that was definitely not applied is always safe to resend. A batch with an unknown
+//! outcome is resent only if it is idempotent (see
+//! [`Item::repeatable`](super::item::Item::repeatable)) or `--retry-ambiguous` is set. An applied
+//! but unconfirmed batch is never resent, because the replica republishes it. With a
+//! [`mark`](super::mark), an unknown outcome is resolved by reading the mark.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,20 +25,21 @@ use crate::client::backoff::Backoff;
 use crate::client::refusal::Outcome;
 use crate::client::server::{Answer, Ask, Server, Silence};
 
-/// The smallest that batches become by being too large, in bytes of JSON.
+/// Lower bound for the batch size limit, which shrinks after "too large" errors. In bytes of JSON.
 const SMALLEST_BATCH_BYTES: usize = 1024;
 
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// How long to wait for what the token of order does not name (because it is full, or because the answer that told it
-/// was lost), so that it has arrived everywhere.
+/// How long to wait for writes to propagate when the session token cannot order them, because the
+/// token is full or the response that carried it was lost.
 const SPREAD: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// The lines; others may lie between them.
+    /// The lines that the token covers. The range may include lines sent by other connections.
     pub range: Range,
-    /// Names it to a replica. (It holds so many writers and no more, so a long run has several.)
+    /// The session token for these writes. A token holds a limited number of writers, so a long
+    /// load may need several.
     pub token: String,
 }
 
@@ -45,7 +48,8 @@ pub struct Run {
     pub server: Server,
     pub mark: Option<Mark>,
     pub first_line: u64,
-    /// What was written, but for what the connections that are still at work name themselves.
+    /// Session tokens to verify at the end of the load. Each active sender holds its current token
+    /// separately.
     pub written: Mutex<Vec<Written>>,
     pub books: Mutex<(Ledger, Counts)>,
     pub flag: Flag,
@@ -65,9 +69,11 @@ impl Run {
         self.written.lock().unwrap_or_else(PoisonError::into_inner).extend(written);
     }
 
-    /// Looks for a complete replica that has all that was written, once all lines are sent. Gives the reason why that is not
-    /// certain, if it is not: an answer to a write says that the broker has it, and it may still be lost if all replicas that
-    /// are complete end before another one is.
+    /// Verifies, after all lines are sent, that a complete replica has every write. Returns a stop
+    /// reason if this cannot be confirmed.
+    ///
+    /// An acknowledgement means only that the broker has the write. The write can still be lost if
+    /// all complete replicas die before a new one has bootstrapped.
     pub fn uncertain(&self) -> Option<Stop> {
         let written = std::mem::take(&mut *self.written.lock().unwrap_or_else(PoisonError::into_inner));
         written.iter().find_map(|written| self.confirm(written))
@@ -93,7 +99,7 @@ impl Run {
         }
     }
 
-    /// Reports a bad line. Its range is entered by whoever holds the batch.
+    /// Counts and prints an invalid line. The line is marked as done later, with its batch.
     pub fn bad_line(&self, line: u64, reason: &str) {
         self.with_books(|_, counts| counts.bad += 1);
         self.progress.say(&format!("line {line}: {reason}"));
@@ -102,19 +108,19 @@ impl Run {
 
 pub struct Sender<'a> {
     run: &'a Run,
-    /// What the batches before wrote.
+    /// The session token and line range of this sender's earlier batches.
     written: Option<Written>,
-    /// Where the mark is at least.
+    /// A known lower bound for the value of the progress mark.
     marked: u64,
 }
 
 enum Next {
     Done,
-    /// These take its place.
+    /// Send these smaller batches instead of the current one.
     Instead(Vec<Batch>),
-    /// This first, if there is something; then the run ends.
+    /// Send the remaining batch, if any, then stop the load.
     End(Option<Batch>, Stop),
-    /// The run has been ended by others.
+    /// The load was stopped by another thread or a signal.
     Ended,
 }
 
@@ -123,8 +129,8 @@ impl<'a> Sender<'a> {
         Self { run, written: None, marked: run.first_line - 1 }
     }
 
-    /// Sends a batch, in parts if need be. If the run has to end, the flag is raised; what is not done by then is not
-    /// entered as done.
+    /// Sends a batch, splitting it if necessary. On a fatal error, raises the stop flag and leaves
+    /// the unsent lines unfinished.
     pub fn deliver(&mut self, batch: Batch) {
         let mut parts = VecDeque::from([batch]);
         let mut end = None;
@@ -144,7 +150,7 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Sends one batch until there is a verdict that does not ask for the same once more.
+    /// Sends one batch, retrying temporary errors, and returns the next action.
     fn send(&mut self, mut batch: Batch) -> Next {
         let run = self.run;
         let range = batch.range;
@@ -195,8 +201,6 @@ impl<'a> Sender<'a> {
                     Err(next) => return next,
                 },
                 Verdict::Halt(reason) => return self.give_up(&batch, reason, true),
-                // The token is full, or (as may be after a restart) not understood. The batch itself can still wait
-                // for what the full one names; those after it wait for this batch, and time does the rest.
                 Verdict::TokenRefused if self.written.is_none() => {
                     return self.give_up(
                         &batch,
@@ -204,6 +208,9 @@ impl<'a> Sender<'a> {
                         true,
                     );
                 }
+                // The session token is full, or invalid after a restart. Retry without merging it
+                // into the new token. This batch still waits for the old token, but later batches
+                // wait only for this one, so pause to let the earlier writes propagate.
                 Verdict::TokenRefused => {
                     if !joins {
                         run.remember(self.written.take());
@@ -249,7 +256,8 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Takes up what a batch wrote. If it was joined, its token names what was written before as well.
+    /// Stores the session token of an applied batch. If `joined` is set, the token also covers the
+    /// earlier batches and replaces theirs.
     fn enter(&mut self, token: Option<String>, mut range: Range, joined: bool) {
         let Some(token) = token else { return };
         match self.written.take() {
@@ -275,7 +283,8 @@ impl<'a> Sender<'a> {
         self.run.server.ask(Ask { context, after, ..Ask::batch(&body) })
     }
 
-    /// Asks the mark about a batch in doubt. Tells what is next, unless the batch was not applied.
+    /// Reads the progress mark to resolve a batch with an unknown outcome. Returns `None` if the
+    /// batch was not applied and should be resent, and otherwise the next action.
     fn resolve(&mut self, mark: &Mark, batch: &Batch, reason: &str) -> Option<Next> {
         let Run { server, flag, progress, .. } = self.run;
         let tell = |problem: &str| progress.say(problem);
@@ -310,8 +319,9 @@ impl<'a> Sender<'a> {
         self.run.progress.update(bytes, || counts.told(self.run.begun.elapsed()));
     }
 
-    /// Reports the operation of this index. Gives the batch without it, or what to do instead with `--strict`: send
-    /// what stands before it, and end there.
+    /// Handles the rejection of the operation at `index`. With `--skip-bad`, returns the batch
+    /// without that operation. Otherwise returns the action that sends the preceding lines and
+    /// stops the load.
     fn bad(&self, mut batch: Batch, index: usize, reason: String) -> Result<Batch, Next> {
         let line = batch.items[index].line;
         if !self.run.args.is_strict() {
@@ -322,7 +332,8 @@ impl<'a> Sender<'a> {
         let before = if index > 0 {
             self.split(batch, index).into_iter().next()
         } else {
-            // Lines without operation.
+            // Only lines without an operation precede the bad line. An empty batch marks them as
+            // done.
             let range = Range { first: batch.range.first, last: line - 1 };
             (range.last >= range.first).then(|| Batch { range, bytes: 0, items: Vec::new(), ..batch })
         };
@@ -330,7 +341,7 @@ impl<'a> Sender<'a> {
         Err(Next::End(before, Stop::BadLine { line, reason }))
     }
 
-    /// Splits a batch. If it is in doubt, so are the parts, also in the ledger.
+    /// Splits a batch at `index`. If it is in doubt, the tracker records both halves as in flight.
     fn split(&self, batch: Batch, index: usize) -> [Batch; 2] {
         let whole = batch.range;
         let (front, back) = batch.split(index);

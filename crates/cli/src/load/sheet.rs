@@ -1,4 +1,5 @@
-//! Tables as spreadsheets save them (CSV): a header, and an operation a row. Each row becomes the JSON line that says the same.
+//! Reads CSV input, which has a header row and one operation per row. Each row is converted to the
+//! equivalent JSON line.
 
 use std::io::{self, BufRead, BufReader, Read};
 
@@ -9,33 +10,34 @@ use super::line::{LINE_BYTES, Line, refuse_other_text};
 use super::quotes::Kept;
 use crate::client::operation;
 
-/// The columns, in any order.
+/// The column names, which may appear in any order.
 const COLUMNS: [&str; 4] = ["type", "key", "operation", "value"];
-/// What stands between columns: spreadsheets take what the language of the machine leaves free.
+/// Supported field separators. Spreadsheets choose one depending on the locale.
 const SEPARATORS: [u8; 3] = *b",;\t";
 
 pub struct Sheet<R> {
     rows: Reader<Kept<BufReader<R>>>,
     separator: u8,
-    /// A space follows each separator.
+    /// Whether the header has a space after each separator, which is then stripped from all rows.
     is_spaced: bool,
-    /// Where each of [`COLUMNS`] stands; the value may be missing.
+    /// The position of each of [`COLUMNS`] in a row. Only `value` can be absent.
     places: [Option<usize>; 4],
     row: ByteRecord,
-    /// Where the next row begins, in bytes.
+    /// Byte offset of the next row.
     at: u64,
     number: u64,
 }
 
 impl<R: Read> Sheet<R> {
-    /// Reads from the header on, which is row 1.
+    /// Reads the header, which counts as row 1, and detects the separator from it.
     pub fn new(input: R) -> io::Result<Self> {
         let mut input = BufReader::new(input);
         let begin = input.fill_buf()?;
         refuse_other_text(begin)?;
         let header = begin.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let often = |separator: &u8| header.iter().filter(|byte| *byte == separator).count();
-        // Of equals the last is taken.
+        // Pick the most frequent separator. `max_by_key` returns the last maximum, so reversing
+        // makes the comma win ties.
         let separator = SEPARATORS.into_iter().rev().max_by_key(often).unwrap_or(b',');
         let columns = || header.split(|byte| *byte == separator).skip(1);
         let is_spaced = columns().count() > 0 && columns().all(|column| column.starts_with(b" "));
@@ -79,7 +81,7 @@ impl<R: Read> Sheet<R> {
         if type_name.is_empty() && key.is_empty() && verb.is_empty() && value.is_empty() {
             return Ok(String::new());
         }
-        // As spreadsheets write them.
+        // Spreadsheets export booleans in upper case.
         let value = match value {
             "TRUE" => "true",
             "FALSE" => "false",
@@ -99,7 +101,7 @@ impl<R: Read> Sheet<R> {
             }
             r#"{"delete":true}"#.to_owned()
         } else {
-            // An empty text is a value where one is needed.
+            // For operations that require a value, an empty field means the empty string.
             let takes_value = !value.is_empty() || matches!(verb, "set" | "add" | "remove");
             let words: Vec<String> =
                 [verb].into_iter().chain(Some(value).filter(|_| takes_value)).map(str::to_owned).collect();
@@ -110,7 +112,7 @@ impl<R: Read> Sheet<R> {
     }
 }
 
-/// Whether a number has points where some languages part thousands.
+/// Returns whether the dots in `number` could be thousands separators, as in `1.000`.
 fn has_thousands(number: &str) -> bool {
     let mut parts = number.split('.');
     let first = parts.next().unwrap_or_default();
@@ -156,7 +158,7 @@ mod tests {
         let table = "type,key,operation,value\r\ngcounter,visits,increment,3\r\nlwwregister,\"a, b\",set,\"two\nlines, \"\"so\"\"\"\r\n\
                      orset,tags,add,007\newflag,on,enable,\ngset,s,delete\n,,,\nlwwregister,e,set,\n";
         let rows: Vec<_> =
-            read(table).expect("it is a table").into_iter().map(|(_, row)| row.expect("it is well")).collect();
+            read(table).expect("valid CSV").into_iter().map(|(_, row)| row.expect("valid row")).collect();
         assert_eq!(
             rows,
             [
@@ -175,7 +177,7 @@ mod tests {
     fn cells_are_read_as_they_are_meant() {
         let table = "type, key, operation, value\nlwwregister, a b, set, hello\nlwwregister, open, set, FALSE\n";
         let rows: Vec<_> =
-            read(table).expect("it is a table").into_iter().map(|(_, row)| row.expect("it is well")).collect();
+            read(table).expect("valid CSV").into_iter().map(|(_, row)| row.expect("valid row")).collect();
         assert_eq!(
             rows,
             [
@@ -191,7 +193,7 @@ mod tests {
             "\u{feff}Key;Value;Type;Operation\nn;3;gcounter;increment\n",
             "key\tvalue\ttype\toperation\nn\t3\tgcounter\tincrement",
         ] {
-            let rows = read(table).expect("it is a table");
+            let rows = read(table).expect("valid CSV");
             assert_eq!(rows, [(2, Ok(r#"{"type":"gcounter","key":"n","increment":3}"#.to_owned()))], "{table:?}");
         }
     }
@@ -209,13 +211,13 @@ mod tests {
             assert!(error.contains(part), "{table:?}: {error}");
         }
         let rows = read("type,key,operation,value\ngcounter,n,increment,x\ngset,s,add,a,b\ngcounter,n,increment,1\n");
-        let rows = rows.expect("it is a table");
+        let rows = rows.expect("valid CSV");
         for (table, part) in [
             ("type,key,operation,value\norset,tags,delete,red\n", "`delete` takes no value"),
             ("type,key,operation,value\norset,tags,add,\"red\ngcounter,n,increment,1\n", "is not closed"),
             ("type;key;operation;value\ngcounter;n;increment;1.000\n", "thousands"),
         ] {
-            let rows = read(table).expect("it is a table");
+            let rows = read(table).expect("valid CSV");
             assert!(matches!(&rows[..], [(2, Err(why))] if why.contains(part)), "{rows:?}");
         }
         assert!(rows[0].0 == 2 && rows[0].1.as_ref().is_err_and(|why| why.contains("not `x`")), "{rows:?}");

@@ -1,4 +1,4 @@
-//! Why a run ends early, and the flag that tells everybody.
+//! The reasons for stopping a load early, and the flag that signals a stop to all threads.
 
 use std::fmt;
 use std::sync::{Condvar, Mutex, PoisonError};
@@ -8,23 +8,25 @@ use super::ledger::Range;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stop {
-    /// Ctrl-C, or a request to terminate.
+    /// The process received Ctrl-C or a termination signal.
     Interrupted,
-    /// The line is bad, and those before it are done.
+    /// An invalid line was found. All earlier lines are done.
     BadLine { line: u64, reason: String },
-    /// Lines were refused for a reason that is not theirs, or for longer than `--retry`; nothing of them was applied.
+    /// A batch was rejected for a reason unrelated to its operations, or kept failing for longer
+    /// than `--retry`. It was not applied.
     Refused { range: Range, reason: String },
-    /// Lines were sent and may have been applied.
+    /// A batch was sent, and may or may not have been applied.
     InDoubt { range: Range, reason: String },
-    /// No connection came about for longer than `--retry`.
+    /// The cluster was unreachable for longer than `--retry`.
     Unreachable(String),
-    /// The mark is beyond the end of the file; nothing was sent.
+    /// The progress mark points past the end of the file. No batch was sent.
     ForeignMark { line: u64, lines: u64 },
-    /// The file has bad lines, perhaps more than were told; nothing was sent.
+    /// Validation found invalid lines, so no batch was applied. `more` is set if validation stopped
+    /// at its error limit.
     BadFile { more: bool },
-    /// Lines were applied, and no complete replica has been found that has all that they wrote.
+    /// The lines were applied, but no complete replica confirmed that it has all of their writes.
     Uncertain { range: Range, reason: String },
-    /// The file cannot be read to its end.
+    /// Reading the input failed.
     Input(String),
 }
 
@@ -69,7 +71,7 @@ impl fmt::Display for Stop {
     }
 }
 
-/// A flag that is raised once, and wakes whoever pauses.
+/// A one-shot cancellation flag. Raising it wakes all threads that are sleeping on it.
 #[derive(Debug, Default)]
 pub struct Flag {
     raised: Mutex<Option<Stop>>,
@@ -77,7 +79,7 @@ pub struct Flag {
 }
 
 impl Flag {
-    /// Raises the flag; the first reason stands.
+    /// Raises the flag. If it is already raised, the original reason is kept.
     pub fn raise(&self, stop: Stop) {
         self.raised.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(stop);
         self.changed.notify_all();
@@ -91,7 +93,7 @@ impl Flag {
         self.reason().is_some()
     }
 
-    /// Waits so long, or until the flag is raised; tells whether it is.
+    /// Sleeps for `pause` or until the flag is raised. Returns whether the flag is raised.
     pub fn pause(&self, pause: Duration) -> bool {
         let raised = self.raised.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = self.changed.wait_timeout_while(raised, pause, |raised| raised.is_none());

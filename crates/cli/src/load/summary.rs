@@ -1,4 +1,4 @@
-//! What a run did, told at its end.
+//! The statistics of a load, and the summary and exit code derived from them.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -12,20 +12,22 @@ use crate::client::text::grouped;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Counts {
-    /// Lines that are done: applied, bad, blank or comments.
+    /// Number of finished lines, including invalid lines, blank lines and comments.
     pub lines: u64,
-    /// Operations that were applied, the unconfirmed ones included.
+    /// Number of applied operations, including unconfirmed ones.
     pub applied: u64,
-    /// Lines that were bad, or whose operation was refused.
+    /// Number of lines that failed to parse or were rejected by the server.
     pub bad: u64,
-    /// Operations that are applied on one replica, and were not confirmed by the broker when the answer came.
+    /// Number of operations that a replica applied, but the broker had not confirmed by the time of
+    /// the response.
     pub unconfirmed: u64,
-    /// Requests that were sent once more because the cluster could not take them, or did not answer.
+    /// Number of requests resent after a temporary error or a missing response.
     pub retries: u64,
     pub batches: u64,
-    /// Batches that got no answer and were applied, as the mark told.
+    /// Number of batches with an unknown outcome that the progress mark showed to be applied.
     pub doubts_applied: u64,
-    /// Times that a batch got no answer and was not applied, as the mark told, and was sent again.
+    /// Number of attempts with an unknown outcome that the progress mark showed not to be applied.
+    /// These batches were resent.
     pub doubts_lost: u64,
 }
 
@@ -76,7 +78,7 @@ impl Summary {
             (doubts_lost, "in doubt and sent again according to the mark"),
         ];
         for (count, what) in extras.into_iter().filter(|(count, _)| **count > 0) {
-            write!(text, "; {} {what}", grouped(*count)).expect("a string takes all");
+            write!(text, "; {} {what}", grouped(*count)).expect("writing to a String cannot fail");
         }
         text
     }

@@ -1,4 +1,5 @@
-//! What the answer to a batch means.
+//! Classifies the response to a batch request, so that the loader can decide whether to continue,
+//! retry, split or stop.
 
 use std::time::Duration;
 
@@ -8,31 +9,33 @@ use crate::client::server::{Answer, Silence};
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
     Applied {
-        /// Names what was written, joined with what the request named.
+        /// Session token that covers this batch and the token sent with the request.
         token: Option<String>,
     },
-    /// It is applied on one replica, which will send it again.
+    /// A replica applied the batch and will republish it, but the broker has not confirmed it yet.
     Unconfirmed(Refusal),
-    /// Nothing was changed, and the same may succeed later.
+    /// The batch was not applied, and a retry may succeed.
     NotNow {
         reason: String,
         retry_after: Option<Duration>,
-        /// Whether anybody answered.
+        /// Whether the server responded, as opposed to being unreachable.
         reached: bool,
     },
-    /// It may have been applied or not. Says why that is not known.
+    /// The batch may or may not have been applied. Contains the error message.
     Doubt(String),
-    /// Several do not fit together, or are refused without saying for which one's sake.
+    /// The batch must be split: its operations fail in combination, or the error does not identify
+    /// the invalid one.
     Halve { reason: String, too_large: bool },
-    /// One operation is refused, and so nothing was changed.
+    /// The operation at `index` was rejected, so the batch was not applied.
     BadOperation { index: usize, reason: String },
-    /// The token cannot take more, or is not understood.
+    /// The session token is invalid or has reached its writer limit.
     TokenRefused,
-    /// Refused for a reason that is no operation's.
+    /// A permanent error that no particular operation caused. The load must stop.
     Halt(String),
 }
 
-/// What an answer to a batch of so many operations, and perhaps a mark behind them, means, or that there is none.
+/// Classifies the result of sending a batch of `operations` operations. `marked` means that an
+/// update of the progress mark follows them.
 pub fn judge(result: Result<Answer, Silence>, operations: usize, marked: bool) -> Verdict {
     let answer = match result {
         Ok(answer) => answer,
@@ -49,14 +52,16 @@ pub fn judge(result: Result<Answer, Silence>, operations: usize, marked: bool) -
         Outcome::Applied => Verdict::Unconfirmed(refusal),
         Outcome::Unknown => Verdict::Doubt(reason),
         Outcome::NotNow => {
-            // `not_yet` is about this replica; another one may be asked at once.
+            // `not_yet` means that only this replica lags. Ignore `retry-after`, since the next
+            // request may reach another replica.
             let retry_after = answer.retry_after.filter(|_| refusal.code.as_deref() != Some("not_yet"));
             Verdict::NotNow { reason, retry_after, reached: true }
         }
         Outcome::Refused => match (refusal.status, refusal.code.as_deref(), refusal.operation()) {
             (413, Some("batch_too_large" | "body_too_large"), _) => halve(reason, true),
             (400, Some("bad_context"), _) => Verdict::TokenRefused,
-            // Increments of the same batch do not cover a decrement; those of an earlier batch do.
+            // A bounded counter's decrement cannot use increments from the same batch, so splitting
+            // the batch may make it succeed.
             (409, Some("insufficient"), _) => halve(reason, false),
             (400 | 409 | 413 | 422, Some(_), Some(index)) if index < operations => {
                 Verdict::BadOperation { index, reason }

@@ -1,46 +1,47 @@
-//! What a target has used so far, as AWS Lambda bills it.
+//! Tracks the invocations and billed duration of a Lambda function.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::price::Use;
 
-/// The books of one target. Times are counted from the keeper's start.
+/// The accumulated Lambda usage of one target. Times are relative to the keeper's start.
 ///
-/// An environment is billed from its invocation to the end of its linger, to the next whole millisecond. (The first
-/// start of an environment, the init phase, is billed too, and is part of that time.) What was refused before it ran is
-/// not billed; what got no answer is, from the call to when it was given up.
+/// An invocation is billed from its request to the end of its awake period, rounded up to a
+/// millisecond. This includes the init phase of a cold start. Invocations rejected before they ran
+/// are free. Those without a response are billed until the client gave up.
 #[derive(Clone, Debug, Default)]
 pub struct Bill {
-    /// Invocations that were begun, refused ones too.
+    /// Total number of invocations, including rejected ones.
     pub invocations: u64,
-    /// Of these, those that were throttled.
+    /// Number of invocations that were throttled.
     pub throttled: u64,
-    /// Of these, those that failed otherwise.
+    /// Number of invocations that failed for a reason other than throttling.
     pub failed: u64,
-    /// Those that are billed and over.
+    /// Number of finished invocations that are billed.
     billed: u64,
-    /// Their time.
+    /// Total duration of the finished invocations, in milliseconds.
     billed_ms: u64,
-    /// Begin and end of those that run; no end: there is no answer yet.
+    /// Start and expected end of each running invocation, by id. The end is `None` until the
+    /// response arrives.
     running: BTreeMap<u64, (Duration, Option<Duration>)>,
 }
 
 impl Bill {
-    /// An invocation is begun.
+    /// Records the start of invocation `id`.
     pub fn begun(&mut self, id: u64, now: Duration) {
         self.invocations += 1;
         self.running.insert(id, (now, None));
     }
 
-    /// It was answered, and its environment is busy until then.
+    /// Records that invocation `id` has responded and will keep running until `until`.
     pub fn answered(&mut self, id: u64, until: Duration) {
         if let Some((_, end)) = self.running.get_mut(&id) {
             *end = Some(until);
         }
     }
 
-    /// It is over, and billed until now or its announced end, if that is earlier.
+    /// Finishes invocation `id`, billing it until `now` or its announced end, whichever is earlier.
     pub fn ended(&mut self, id: u64, now: Duration) {
         if let Some((begun, end)) = self.running.remove(&id) {
             self.billed += 1;
@@ -48,12 +49,12 @@ impl Bill {
         }
     }
 
-    /// It never ran.
+    /// Discards invocation `id`, which was rejected before it ran and is not billed.
     pub fn refused(&mut self, id: u64) {
         self.running.remove(&id);
     }
 
-    /// Closes what is over by now.
+    /// Finishes all invocations whose announced end has passed.
     pub fn settle(&mut self, now: Duration) {
         let over =
             |(id, (_, end)): (&u64, &(Duration, Option<Duration>))| end.is_some_and(|end| end <= now).then_some(*id);
@@ -63,7 +64,8 @@ impl Bill {
         }
     }
 
-    /// What is used up to now, with this memory.
+    /// Returns the usage up to `now`, including running invocations, for a function with
+    /// `memory_mib` of memory.
     pub fn used(&self, now: Duration, memory_mib: u32) -> Use {
         let running = self.running.values();
         let running_ms: u64 =
@@ -75,7 +77,7 @@ impl Bill {
     }
 }
 
-/// Milliseconds, a begun one counted as a whole one.
+/// Converts `time` to milliseconds, rounding up.
 fn whole_ms(time: Duration) -> u64 {
     time.as_nanos().div_ceil(1_000_000) as u64
 }
@@ -97,7 +99,8 @@ mod tests {
         assert_eq!(bill.used(ms(11_000), 512), Use { gb_s: 5.0, requests: 1.0 });
         bill.settle(ms(40_000));
         assert_eq!(bill.used(ms(50_000), 128), Use { gb_s: 3.75, requests: 1.0 });
-        // One that was not taken costs nothing, one that failed the time that it took, begun milliseconds in full.
+        // A rejected invocation is free. A failed one is billed for its duration, rounded up to 1
+        // ms.
         bill.begun(2, ms(50_000));
         bill.refused(2);
         bill.begun(3, ms(50_000));

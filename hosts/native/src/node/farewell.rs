@@ -1,4 +1,5 @@
-//! The end of a node in good order: what its replica has accepted goes to the broker first.
+//! Graceful shutdown of `dayfly node`, which publishes all accepted writes to the broker before
+//! exiting.
 
 use std::time::Duration;
 
@@ -11,22 +12,24 @@ use tracing::{info, warn};
 
 use super::end_failure;
 
-/// After so long, and then every so often, the log says how far it is.
+/// Delay before the first progress message during shutdown. Later ones follow at `LOG_EVERY`.
 const SAY_AFTER: Duration = Duration::from_secs(1);
 const SAY_EVERY: Duration = Duration::from_secs(5);
 const STATUS_MAX: Duration = Duration::from_millis(500);
 
 pub struct Farewell<'a> {
     pub replica: &'a Replica,
-    /// It freezes, so that it can come back under its name, and does not leave.
+    /// Whether to freeze instead of leaving the cluster, so that the replica can resume under the
+    /// same name (`--keep`).
     pub keep: bool,
-    /// Where its state is stored, as a part of a sentence.
+    /// The checkpoint location for use in messages, such as "the directory state". `None` without
+    /// `--data`.
     pub data: Option<&'a str>,
 }
 
 impl Farewell<'_> {
-    /// Has it end, and says on the log how far it is. It is an error if writes that it had accepted were not sent and are not
-    /// stored either, or if it ended otherwise.
+    /// Shuts the replica down, logging progress while it waits. Fails if accepted writes were
+    /// neither published nor saved, if the final save failed, or if the replica stopped abnormally.
     pub async fn say(&self) -> Result<()> {
         let name = self.replica.name();
         info!(replica = name, "shutting down: {}", if self.keep { "freezing" } else { "leaving the cluster" });
@@ -57,7 +60,7 @@ impl Farewell<'_> {
         let report = self.replica.report();
         match report.unsent_writes {
             0 => {
-                // What was written last is with the broker, but not where it was to be kept.
+                // All writes reached the broker, but a failed final checkpoint is still an error.
                 if let (Some(_), Some(Err(reason))) = (self.data, &report.stored) {
                     bail!("{name} has stopped, but its latest writes could not be saved: {}", reason.0);
                 }
@@ -71,10 +74,11 @@ impl Farewell<'_> {
         Ok(())
     }
 
-    /// What is given up if the process ends now, for people.
+    /// Returns a message that describes which writes are lost if the process exits immediately.
     pub async fn cut_short(&self) -> String {
         let mut report = self.replica.report();
-        // A replica that has not begun to end has not counted; one that stores something does not answer.
+        // The report counts unsent writes only once shutdown has begun, so prefer the live status.
+        // That request can time out while the replica is saving.
         if let Some(status) = metrics::status_within(self.replica, STATUS_MAX).await {
             report.unsent_writes = status.unsettled as usize;
         }

@@ -1,4 +1,5 @@
-//! The replica as the HTTP server sees it.
+//! Connects the HTTP server to the single replica of `dayfly node`, and provides its health checks
+//! and metrics.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,14 +14,15 @@ use dayfly_server::{House, Readiness, Refusal, Woken};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// A replica behind an HTTP server. It answers many requests at a time: a write waits for the broker, not for others.
+/// The HTTP server's backend for one replica. Requests are served concurrently, so a write that
+/// waits for the broker does not block other requests.
 #[derive(Clone)]
 pub struct NodeHouse(Arc<Shared>);
 
 struct Shared {
     replica: RwLock<Replica>,
     restarts: AtomicU64,
-    /// How many requests may be under way.
+    /// Limits the number of requests in flight.
     room: Semaphore,
     answers: Answers,
 }
@@ -33,7 +35,7 @@ impl NodeHouse {
         Self(Arc::new(Shared { replica, restarts: AtomicU64::new(0), room, answers: Answers::default() }))
     }
 
-    /// Serves from this replica, in place of one whose instance was lost.
+    /// Switches to a new replica after the previous instance has crashed.
     pub fn replace(&self, replica: Replica) {
         *self.0.replica.write().unwrap_or_else(PoisonError::into_inner) = replica;
         self.0.restarts.fetch_add(1, Ordering::Relaxed);
@@ -47,7 +49,7 @@ impl NodeHouse {
         metrics::status_within(&self.replica(), STATUS_MAX).await
     }
 
-    /// The replica, if it is meant.
+    /// Returns the replica, or an error if `name` refers to a different one.
     fn of(&self, name: Option<&str>) -> Result<Replica, Refusal> {
         let replica = self.replica();
         match name {
@@ -128,7 +130,8 @@ const MEMBERS_PAGE: usize = 1_000;
 const PAGES_MAX: usize = 32;
 
 impl NodeHouse {
-    /// How many members there are of each state. Pages that do not come are not counted.
+    /// Counts the cluster's members by state. The counts are partial if a page of the listing times
+    /// out.
     async fn members(&self) -> BTreeMap<String, u64> {
         let mut counts: BTreeMap<String, u64> = STATES.map(|state| (state.to_owned(), 0)).into();
         let mut query = format!("limit={MEMBERS_PAGE}");
@@ -142,7 +145,7 @@ impl NodeHouse {
                     *count += 1;
                 }
             }
-            // A name, which needs no percent-encoding.
+            // The cursor is a replica name, which needs no percent-encoding.
             let Some(next) = page["next"].as_str() else { break };
             query = format!("limit={MEMBERS_PAGE}&after={next}");
         }

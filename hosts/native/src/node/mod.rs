@@ -1,4 +1,5 @@
-//! `dayfly node`: one replica as a process, which shares nothing with the others but the broker.
+//! `dayfly node`: runs one replica as a process, which communicates with its peers only through the
+//! broker.
 
 mod farewell;
 mod house;
@@ -80,9 +81,10 @@ pub struct NodeArgs {
     given: Given<Node>,
 }
 
-/// More of them would only wait for the one replica.
+/// Maximum number of HTTP threads. The single replica is the bottleneck, so more would not help.
 const HTTP_THREADS_MAX: usize = 4;
-/// A replica that has ended and one that follows: there is never more than one.
+/// Component instance slots: one for the running replica, and one for its replacement after a
+/// crash.
 const INSTANCES: u32 = 2;
 
 pub fn run(args: &NodeArgs) -> Result<()> {
@@ -113,8 +115,9 @@ pub fn run(args: &NodeArgs) -> Result<()> {
         vault.try_writing()?;
         options.vault = Some(Arc::new(vault) as Arc<dyn Vault>);
     }
-    // A replica does one thing at a time, and threads that take turns on a processor cost more than they bring. On two
-    // processors one thread takes requests and runs the replica, and the other only sends answers.
+    // The replica is single-threaded, and extra threads that share a CPU only add context switches.
+    // With two CPUs, one thread reads requests and runs the replica, and the other only sends
+    // responses.
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     let run = |behind| node(&values, args.json, runtime, options, behind, processors == 2);
     match processors {
@@ -140,7 +143,8 @@ async fn node(
     let start = async |options: ReplicaOptions| {
         let (runtime, broker) = (runtime.clone(), Arc::clone(&broker));
         let starting = behind.spawn(async move { Replica::start(&runtime, broker, SystemWorld, options).await });
-        // It is cancelled only with its runtime, and does not panic.
+        // A join error is not expected: the task does not panic, and is cancelled only when its
+        // runtime shuts down.
         let replica = starting.await.context("the replica could not be started")?.map_err(replica::start_failure)?;
         behind.spawn(life::follow(replica.clone(), |_| {}));
         anyhow::Ok(replica)
@@ -151,7 +155,7 @@ async fn node(
     };
     let cluster = values.text(&CLUSTER);
     let name = replica.name().to_owned();
-    // A fresh instance takes over the inbox.
+    // Reuse the name after a crash, so that the new instance takes over the inbox.
     options.config.name = Some(name.clone());
     let memory_only = replica::memory_only_notice(values).inspect(|notice| tracing::info!("{notice}")).is_some();
     if json {
@@ -194,7 +198,7 @@ async fn node(
     let data = values.text_given(&DATA).map(|data| format!("the {kind} {data}"));
     let farewell = Farewell { replica: &replica, keep: values.switch(&KEEP), data: data.as_deref() };
     let wind_down = async {
-        // The server closes its connections first: what is under way is answered.
+        // Drain the HTTP server first, so that requests in flight get their responses.
         tell_over.send_replace(true);
         let _ = serving.await;
         farewell.say().await

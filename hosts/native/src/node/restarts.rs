@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// A node whose instance traps more often than this exits, so that its supervisor notices.
+/// Maximum number of restarts within `WINDOW`. Beyond this, the node exits so that its supervisor
+/// notices.
 const RESTARTS_MAX: usize = 5;
 const WINDOW: Duration = Duration::from_secs(60);
 
@@ -12,7 +13,7 @@ const WINDOW: Duration = Duration::from_secs(60);
 pub struct Restarts(VecDeque<Instant>);
 
 impl Restarts {
-    /// Counts a restart, unless there have been too many.
+    /// Records a restart attempt, and returns whether it is within the limit.
     pub fn admit(&mut self, now: Instant) -> bool {
         self.0.retain(|at| now.duration_since(*at) < WINDOW);
         self.0.push_back(now);

@@ -1,4 +1,4 @@
-//! The file of settings: TOML, one `key = value` a setting, named as the flags are.
+//! Parses the TOML settings file, which has one `key = value` per setting, named like the flags.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use toml::de::{DeTable, DeValue};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// What a file says, by key: the value as a flag would be given it, and the line.
+/// Raw setting values by key, each in command-line syntax and with its origin for error messages.
 pub type Entries = BTreeMap<&'static str, (String, Origin)>;
 
 pub fn read(path: &Path) -> Result<Entries, SettingError> {
@@ -51,7 +51,7 @@ fn parse(path: &Path, text: &str) -> Result<Entries, SettingError> {
     Ok(values)
 }
 
-/// A value of the file as a flag would be given it; none if it is of the wrong type.
+/// Converts a TOML value to command-line syntax. Returns `None` if its type does not match `kind`.
 fn as_flag(kind: Kind, value: &DeValue<'_>) -> Option<String> {
     match (kind, value) {
         (Kind::Number(..) | Kind::Seconds(..), DeValue::Integer(number)) => {
@@ -100,7 +100,7 @@ mod tests {
         let file = parse(
             "\u{feff}# first\nregion = \"eu\"\n\nregions = [\"a\", \"b\"]\nreplicas = 1_0\nlog = true\nidle = 2.5\n",
         )
-        .expect("it is well");
+        .expect("valid settings");
         let value = |key: &str| file.get(key).map(|(value, origin)| (value.as_str(), origin.to_string()));
         assert_eq!(value("region"), Some(("eu", "d.toml line 2".to_owned())));
         assert_eq!(value("regions"), Some(("a,b", "d.toml line 4".to_owned())));

@@ -1,4 +1,5 @@
-//! What flags and variables say, as clap finds it.
+//! Generates clap arguments from the settings table, and collects values from flags and environment
+//! variables.
 
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
@@ -8,9 +9,11 @@ use dayfly_host::settings::{Kind, NATIVE, Origin, Setting, environment_variable,
 
 use super::file::Entries;
 
-/// Whose settings a command takes. Each command is a type, so that its arguments are of a type of their own.
+/// Selects the settings that a subcommand accepts. Each subcommand has a marker type, because clap
+/// derives arguments from types.
 pub trait Scope: Clone + std::fmt::Debug + Send + Sync + 'static {
-    /// Its name; none for `config`, which has all settings and acts on none, so that no flag of it is a mistake.
+    /// The subcommand's name. `None` for `dayfly config`, which accepts all settings and skips the
+    /// check for flags that have no effect.
     const COMMAND: Option<&'static str>;
 
     fn has(setting: &Setting) -> bool {
@@ -34,7 +37,7 @@ scopes! { Up: Some("up"), Node: Some("node"), Doctor: Some("doctor"), Purge: Som
 #[derive(Clone, Debug)]
 pub struct Given<S> {
     pub values: Entries,
-    /// The file that was named.
+    /// The settings file named by `--config` or `DAYFLY_CONFIG`.
     file: Option<PathBuf>,
     scope: PhantomData<S>,
 }
@@ -43,13 +46,15 @@ const FILE_FLAG: &str = "config";
 const DEFAULT_FILE: &str = "dayfly.toml";
 
 impl<S> Given<S> {
-    /// The settings file to read.
+    /// Returns the settings file to read: the one named explicitly, or `./dayfly.toml` if it
+    /// exists.
     pub fn file(&self) -> Option<&Path> {
         self.file.as_deref().or_else(|| Some(Path::new(DEFAULT_FILE)).filter(|path| path.exists()))
     }
 }
 
-/// Looks for a flag, then for a variable of any of these names. An empty variable counts as unset.
+/// Looks up a setting in the flags, then in the environment variables for `names`. An empty
+/// variable counts as unset.
 fn lookup(matches: &ArgMatches, key: &'static str, names: &[&str]) -> Result<Option<(String, Origin)>, clap::Error> {
     if let Some(text) = matches.get_one::<String>(key) {
         return Ok(Some((text.clone(), Origin::Flag(key))));
@@ -81,7 +86,7 @@ fn argument(setting: &'static Setting) -> Arg {
     }
 }
 
-/// For the short help, `-h`.
+/// Returns the first sentence or clause of `help`, for the short help (`-h`).
 fn first_sentence(help: &str) -> &str {
     let end = [". ", ": "].iter().filter_map(|stop| help.find(stop)).min();
     &help[..end.unwrap_or(help.len())]

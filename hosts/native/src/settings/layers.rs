@@ -1,4 +1,4 @@
-//! Merges flags and variables with the settings file.
+//! Merges settings from flags and environment variables with those from the settings file.
 
 use std::path::Path;
 
@@ -8,12 +8,12 @@ use dayfly_host::settings::{NATIVE, Origin, SettingError, Values, table, unknown
 use super::file;
 use super::given::{Given, Scope};
 
-/// Reads and checks the settings of a command.
+/// Loads and validates the settings of a subcommand.
 pub fn load<S: Scope>(given: &Given<S>) -> Result<Values, SettingError> {
     load_with(given, given.file())
 }
 
-/// A warning for each unknown `DAYFLY_*` variable.
+/// Returns a warning for each unknown `DAYFLY_*` environment variable.
 pub fn warnings() -> Vec<String> {
     unknown_variables(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()))
 }
@@ -29,7 +29,8 @@ fn load_with<S: Scope>(given: &Given<S>, path: Option<&Path>) -> Result<Values, 
         ClusterKeys::parse(keys.expose()).map_err(|reason| values.reject(&table::CLUSTER_KEYS, &reason))?;
     }
     let Some(command) = S::COMMAND else { return Ok(values) };
-    // Only a flag must have an effect. Variables and files may be shared with other runs.
+    // Reject a setting that has no effect only if it came from a flag. Environment variables and
+    // files may be shared with other commands.
     for setting in table::ALL {
         if let Some(needed) = setting.needs
             && let Some((_, Origin::Flag(key))) = values.get(setting)
@@ -53,7 +54,7 @@ pub mod tests {
         given: Given<S>,
     }
 
-    /// The settings of a command line; no file is read.
+    /// Parses settings from command-line arguments, without reading a settings file.
     pub fn values<S: Scope>(args: &[&str]) -> anyhow::Result<Values> {
         let command = Of::<S>::try_parse_from([&["dayfly"], args].concat())?;
         Ok(load_with(&command.given, None)?)
@@ -61,7 +62,7 @@ pub mod tests {
 
     #[test]
     fn values_come_with_their_origin() {
-        let values = values::<Node>(&["--region", "eu", "--keep"]).expect("it is well");
+        let values = values::<Node>(&["--region", "eu", "--keep"]).expect("valid settings");
         let origin = |setting| values.get(setting).map(|(_, origin)| origin.to_string());
         assert_eq!(values.text(&table::REGION), "eu");
         assert_eq!(origin(&table::REGION).as_deref(), Some("flag --region"));
@@ -73,17 +74,17 @@ pub mod tests {
 
     #[test]
     fn a_former_name_of_a_flag_is_one_too() {
-        let values = values::<Up>(&["--ephemeral", "--awake", "2.5"]).expect("it is well");
+        let values = values::<Up>(&["--ephemeral", "--awake", "2.5"]).expect("valid settings");
         assert_eq!(values.seconds_given(&table::AWAKE_SECONDS), Some(2.5));
     }
 
     #[test]
     fn what_is_out_of_bounds_says_where_it_came_from() {
-        let error = values::<Up>(&["--store-mib", "4000"]).expect_err("it is too much").to_string();
+        let error = values::<Up>(&["--store-mib", "4000"]).expect_err("the value is out of range").to_string();
         assert_eq!(error, "store-mib must be a number from 1 to 1024 (from flag --store-mib)");
-        let error = values::<Up>(&["--idle", "3"]).expect_err("nothing is frozen").to_string();
+        let error = values::<Up>(&["--idle", "3"]).expect_err("--idle requires --ephemeral").to_string();
         assert_eq!(error, "--idle needs --ephemeral");
         assert!(values::<Up>(&["--ephemeral", "--idle", "3"]).is_ok());
-        assert!(values::<Up>(&["--region", "eu"]).is_err(), "it is no setting of `up`");
+        assert!(values::<Up>(&["--region", "eu"]).is_err(), "`up` has no --region flag");
     }
 }

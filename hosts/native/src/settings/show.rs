@@ -1,4 +1,4 @@
-//! `dayfly config`: every setting, its value and where it came from.
+//! `dayfly config`: prints every setting with its effective value and its source.
 
 use std::io::{self, Write};
 
@@ -72,7 +72,7 @@ pub fn config(args: &ConfigArgs) -> anyhow::Result<()> {
         let (value, origin) = match (values.get(setting), setting.default) {
             (Some((value, origin)), _) => (text::printable(&masked(&value.to_string())), origin.to_string()),
             (None, Default::Described(told)) => (format!("({told})"), "default".to_owned()),
-            (None, Default::Is(_)) => unreachable!("what has a default has a value"),
+            (None, Default::Is(_)) => unreachable!("a setting with a literal default always has a value"),
         };
         rows.push([setting.names[0].to_owned(), value, text::printable(&origin), setting.commands().join(", ")]);
     }

@@ -1,4 +1,5 @@
-//! `dayfly up`: runs [`dayfly_local_cluster`] behind the HTTP server. `plan` interprets the settings.
+//! `dayfly up`: runs [`dayfly_local_cluster`] behind the HTTP server. `plan` interprets the
+//! settings.
 
 mod plan;
 
@@ -83,7 +84,7 @@ pub struct UpArgs {
     given: Given<Up>,
 }
 
-/// How often whoever waits is told what for.
+/// Interval between progress messages during a slow startup or shutdown.
 const TELL_EVERY: Duration = Duration::from_secs(5);
 
 pub fn run(args: UpArgs) -> Result<()> {
@@ -110,7 +111,8 @@ async fn up(
     let platform = LocalPlatform::new(runtime, broker, replicas.clone(), plan.settings);
     let reporter = Reporter::new(Arc::clone(&platform), json);
 
-    // Whoever asks while the first replica loads what is stored is told that.
+    // Start serving before the first replica has loaded its checkpoint, so that early requests get
+    // a 503 with the reason.
     let (tell_over, over) = watch::channel(false);
     let server = Server::new(Platforms(Arc::clone(&platform)), replica::strangers(values, &listener)?, gate);
     let connections = Connections::of(values);
@@ -146,7 +148,8 @@ async fn up(
             let tasks = [
                 replicas.spawn(Keeper::new(Arc::clone(&platform), plan.policy).keep()),
                 replicas.spawn(Arc::clone(&platform).reap()),
-                // That nobody reads the lines any more is no reason to end.
+                // Keep running even if status lines can no longer be written, for example to a
+                // closed pipe.
                 tokio::spawn(async move { drop(reporter.report().await) }),
                 tokio::spawn(clocks::follow({
                     let platform = Arc::clone(&platform);
@@ -162,7 +165,7 @@ async fn up(
     };
 
     let wind_down = async {
-        // The server closes its connections first: what is under way is answered by replicas that still live.
+        // Drain the HTTP server first, while the replicas can still respond to requests in flight.
         tell_over.send_replace(true);
         let _ = serving.await;
         platform.close().await
@@ -173,7 +176,7 @@ async fn up(
     let failures = tokio::select! {
         failures = wind_down => failures,
         never = tell_now_and_then(is_ending) => match never {},
-        // A second signal does not wait for the good order.
+        // A second signal aborts the graceful shutdown.
         () = end.first() => {
             if let Some(given_up) = platform.given_up().await {
                 eprintln!("dayfly: shutdown interrupted: {given_up}");
@@ -193,7 +196,8 @@ async fn up(
     }
 }
 
-/// Tells whoever waits at the terminal what is being waited for, if that takes longer than usual.
+/// Periodically prints the message from `what` to stderr, after an initial quiet period. Never
+/// returns, so it is meant to be raced against the slow operation.
 async fn tell_now_and_then(what: impl Fn() -> Option<String>) -> Infallible {
     let began = Instant::now();
     let mut pause = FOUNDING_QUIET;

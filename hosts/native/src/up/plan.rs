@@ -1,4 +1,4 @@
-//! What the settings of `dayfly up` come to.
+//! Validates the settings of `dayfly up`, and derives the local cluster's configuration from them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,23 +16,25 @@ use crate::settings::{SettingError, Values};
 
 pub struct Plan {
     pub settings: Settings,
-    /// What the keeper goes by; none: replicas are not frozen.
+    /// The keeper's policy, or `None` without `--ephemeral`, when replicas are never frozen.
     pub policy: Option<Policy>,
     pub limits: Limits,
     pub broker: Brokerage,
 }
 
-/// How long the retention of ephemeral replicas is, so that the inboxes of the dead go soon.
+/// Default retention with `--ephemeral`. It is short so that the inboxes of dead replicas expire
+/// quickly.
 const EPHEMERAL_RETENTION_MS: u64 = 60_000;
 const EPHEMERAL_AWAKE_S: f64 = 3.0;
-/// Replicas that have ended and are not yet cleared away need room too.
+/// Extra instance slots for replicas that have stopped but have not been cleaned up yet.
 const INSTANCES_SPARE: usize = 32;
-/// How many complete replicas a keeper keeps awake.
+/// Minimum number of complete replicas that the keeper keeps awake.
 const AWAKE_MIN: usize = 2;
-/// A frozen replica that has had nothing to do for so long is frozen before its time.
+/// An ephemeral replica that is idle for this long is frozen before its awake period ends.
 const QUIET_MS: u64 = 500;
 const LEASE_MS: (u64, u64) = (60_000, 3_600_000);
-/// How long the lease is for each replica there is, so that announcements stay few.
+/// The default awake period grows by this much per replica, which limits the cluster-wide rate of
+/// renewal announcements.
 const LEASE_MS_EACH: u64 = 600;
 
 impl Plan {
@@ -99,7 +101,8 @@ impl Plan {
     }
 }
 
-/// Six hexadecimal digits that no other process has, as far as chance goes.
+/// Returns a random prefix for replica names, so that processes that share a broker are unlikely to
+/// pick the same names.
 fn name_mark() -> String {
     format!("{:06x}-", SystemWorld.random_u64() >> 40)
 }
@@ -131,7 +134,7 @@ mod tests {
 
     #[test]
     fn replicas_are_spread_over_the_regions() {
-        let plan = plan(&["--replicas", "8", "--regions", "eu,us,ap"]).expect("it goes together");
+        let plan = plan(&["--replicas", "8", "--regions", "eu,us,ap"]).expect("valid settings");
         let numbers: Vec<_> =
             plan.settings.regions.iter().map(|region| (region.name.as_str(), region.number)).collect();
         assert_eq!(numbers, [("eu", 3), ("us", 3), ("ap", 2)]);
@@ -139,19 +142,19 @@ mod tests {
 
     #[test]
     fn standing_replicas_are_not_ended_and_ephemeral_ones_are() {
-        let standing = plan(&[]).expect("it goes together");
+        let standing = plan(&[]).expect("valid settings");
         assert!(standing.settings.mortality.is_none() && standing.policy.is_none());
         assert_eq!(standing.settings.replicas_max, 3);
-        let ephemeral = plan(&["--ephemeral", "--mean-life", "0"]).expect("it goes together");
-        assert_eq!(ephemeral.settings.mortality.expect("they end").mean_life, None);
+        let ephemeral = plan(&["--ephemeral", "--mean-life", "0"]).expect("valid settings");
+        assert_eq!(ephemeral.settings.mortality.expect("ephemeral replicas are mortal").mean_life, None);
         assert_eq!(ephemeral.settings.replicas_max, 6);
         assert!(ephemeral.policy.is_some());
     }
 
     #[test]
     fn writes_are_gathered_for_as_long_as_is_said() {
-        assert!(plan(&[]).expect("it goes together").settings.options.prompt);
-        let given = plan(&["--burst-ms", "5"]).expect("it goes together");
+        assert!(plan(&[]).expect("valid settings").settings.options.prompt);
+        let given = plan(&["--burst-ms", "5"]).expect("valid settings");
         assert!(!given.settings.options.prompt && given.settings.options.config.burst_ms == 5);
     }
 

@@ -1,4 +1,4 @@
-//! The plan on a virtual clock.
+//! Tests of the wake planner, using simulated targets and a virtual clock.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +12,12 @@ const POLICY: Policy = Policy { awake: Duration::from_secs(30), overlap_min: Dur
 
 struct World {
     chance: Rng,
-    /// A bootstrap takes from half of this to this, in milliseconds.
+    /// Maximum bootstrap time in milliseconds. Each bootstrap takes 50–100 % of this.
     bootstrap_ms: u64,
-    /// Awake periods are cut short by up to so many milliseconds, as the answer says.
+    /// Maximum time by which a response shortens the requested awake period, in milliseconds.
     cut_ms: u64,
-    /// One in so many wakes is refused, but never more than two that follow each other; 0: none.
+    /// One in this many wake requests fails, but never more than two in a row. Zero disables
+    /// failures.
     refused_one_in: u64,
 }
 
@@ -33,20 +34,20 @@ enum Happening {
     Refused { id: u64 },
 }
 
-/// Runs the plan for so long. From the first answer on, a complete replica must be awake at every moment: it is only
-/// complete if one was awake all the while that it was filled.
+/// Simulates the planner for `duration`. Asserts that a complete replica is awake at all times
+/// after the first response, since a successor needs one to bootstrap from.
 fn run(planner: &mut Planner, world: &mut World, lasts: Duration) -> Ran {
     let mut ran = Ran::default();
     let mut now = Duration::ZERO;
     let mut happenings: BTreeMap<(Duration, u64), Happening> = BTreeMap::new();
-    // Ends of complete periods.
+    // The latest end of any complete replica's awake period.
     let mut held_until = None;
     let mut refused_in_a_row = 0;
     while now < lasts {
         while let Some(first) = happenings.first_entry().filter(|first| first.key().0 <= now) {
             match first.remove() {
                 Happening::Answered { id, awake } => {
-                    assert!(held_until.is_none_or(|until| until >= now), "nobody held the database at {now:?}");
+                    assert!(held_until.is_none_or(|until| until >= now), "no complete replica was awake at {now:?}");
                     held_until = held_until.max(Some(awake.until));
                     ran.handed_on += u64::from(planner.answered(id, now, awake));
                 }
@@ -74,11 +75,11 @@ fn run(planner: &mut Planner, world: &mut World, lasts: Duration) -> Ran {
             happenings.insert((now + bootstrap, wake.id), Happening::Answered { id: wake.id, awake });
         }
         let next = happenings.first_key_value().map(|((at, _), _)| *at);
-        let next = next.into_iter().chain(planner.next(now)).min().expect("there is always something to come");
-        // What is due at this very moment has been begun.
+        let next = next.into_iter().chain(planner.next(now)).min().expect("an event is always scheduled");
+        // All requests due at `now` have been sent, so the clock must advance.
         assert!(next > now, "{next:?} is not after {now:?}");
         now = next;
-        assert!(held_until.is_none_or(|until| until > now || now >= lasts), "nobody holds the database at {now:?}");
+        assert!(held_until.is_none_or(|until| until > now || now >= lasts), "no complete replica is awake at {now:?}");
     }
     ran
 }
@@ -102,7 +103,7 @@ fn at_every_moment_some_complete_replica_is_awake() {
         let mut planner = planner(&wanted, seed);
         let ran = run(&mut planner, &mut world, ms(600_000));
         let chains: usize = wanted.iter().sum();
-        // Each wake but the first of a chain hands on.
+        // Every finished wake request is a handover, except the first of each chain.
         let waking = planner.waking() as u64;
         assert_eq!(ran.handed_on, ran.wakes - chains as u64 - waking, "{wanted:?} {bootstrap_ms} {cut_ms}");
         for (target, wanted) in wanted.iter().enumerate() {
@@ -125,11 +126,11 @@ fn refused_wakes_are_tried_again_in_time() {
 #[test]
 fn the_overlap_follows_the_longest_bootstrap_seen() {
     let mut planner = planner(&[1], 1);
-    assert_eq!(planner.overlap(), ms(15_000), "nothing was seen: as much as may be");
+    assert_eq!(planner.overlap(), ms(15_000), "the maximum applies before the first bootstrap");
     let mut now = ms(0);
     let mut wake_taking = |planner: &mut Planner, took: Duration| {
         let wake = loop {
-            // Ends of periods come as well.
+            // `next` also returns the ends of awake periods, when no request may be due.
             if let Some(wake) = planner.due(now).pop() {
                 break wake;
             }
@@ -140,9 +141,9 @@ fn the_overlap_follows_the_longest_bootstrap_seen() {
         planner.answered(wake.id, now, awake);
         planner.overlap()
     };
-    assert_eq!(wake_taking(&mut planner, ms(100)), ms(2_000), "the least");
-    assert_eq!(wake_taking(&mut planner, ms(3_000)), ms(7_000), "twice and a second");
-    assert_eq!(wake_taking(&mut planner, ms(100)), ms(7_000), "the longest of the last");
+    assert_eq!(wake_taking(&mut planner, ms(100)), ms(2_000), "the configured minimum");
+    assert_eq!(wake_taking(&mut planner, ms(3_000)), ms(7_000), "twice the bootstrap time plus one second");
+    assert_eq!(wake_taking(&mut planner, ms(100)), ms(7_000), "the longest recent bootstrap counts");
     assert_eq!(wake_taking(&mut planner, ms(12_000)), ms(15_000), "half a period at most");
 }
 
@@ -158,7 +159,7 @@ fn renewals_are_spread_evenly_over_a_round() {
             let gap = (pair[1] - pair[0]).as_millis();
             assert!(gap * 2 >= wanted_gap && gap <= wanted_gap * 2, "{wanted:?}: {gap} ms beside {wanted_gap} ms");
         }
-        // And no more wakes than it takes.
+        // Spreading the renewals must not cause extra wake requests.
         let most = (700_000 / 28_000 + 1) * number;
         assert!(late.len() <= most, "{wanted:?}: {} wakes, {most} would do", late.len());
     }
@@ -177,10 +178,10 @@ fn numbers_change_while_it_runs() {
     let mut planner = planner(&[2, 1], 1);
     assert_eq!(answer_all(&mut planner, ms(0)), 3);
     planner.want(0, 4);
-    assert_eq!(answer_all(&mut planner, ms(1_000)), 2, "those that are new come at once");
+    assert_eq!(answer_all(&mut planner, ms(1_000)), 2, "additional replicas are woken immediately");
     planner.want(0, 1);
     planner.want(1, 0);
-    assert_eq!(planner.view(0, ms(2_000)).awake, 4, "who is awake is left awake");
+    assert_eq!(planner.view(0, ms(2_000)).awake, 4, "surplus replicas stay awake until their period ends");
     let mut wakes = 0;
     for second in 2..60 {
         wakes += answer_all(&mut planner, ms(1_000 * second));
@@ -221,5 +222,5 @@ fn what_is_not_complete_holds_nothing() {
     assert_eq!(planner.view(0, ms(15_000)).awake, 1);
     let wake = planner.due(ms(15_000))[0];
     let handed_on = planner.answered(wake.id, ms(16_000), Awake { until: ms(45_000), complete: true, filled: None });
-    assert!(planner.holds(ms(16_000)) && !handed_on, "an incomplete one had nothing to hand on");
+    assert!(planner.holds(ms(16_000)) && !handed_on, "an incomplete predecessor cannot hand over");
 }
