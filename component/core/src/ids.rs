@@ -1,4 +1,5 @@
-//! What identifies writes ([`dot`]), sets of writes ([`intervals`], [`ranges`], [`version`]), states ([`digest`]) and the moments of writes ([`clock`]).
+//! Identifiers for writes ([`dot`]), sets of writes ([`intervals`], [`ranges`], [`observed`]) and
+//! whole states ([`digest`]), plus the timestamps that order writes ([`clock`]).
 
 pub mod clock;
 pub mod digest;

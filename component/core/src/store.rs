@@ -1,9 +1,10 @@
-//! The store: live entries by dot, an index by cell, and one causal context. In a join, entries that the other side has
-//! seen and no longer has are removed.
+//! The replicated state: live entries by dot, an index by cell, and one causal context. A join
+//! removes the entries that the other side has seen but no longer holds, so no tombstones are
+//! needed.
 //!
-//! `state` finds entries, `join` joins chunks, `write` makes transactions, and `walk` splits the
-//! state into chunks. `lifetime` works out which entries have expired, `visible` hides them from
-//! reads, and `expiry` removes them.
+//! `state` looks up entries, `join` merges chunks, `write` implements transactions, and `walk`
+//! splits the state into chunks. `lifetime` determines which entries have expired, `visible` hides
+//! them from reads, and `expiry` removes them.
 
 mod attempts;
 mod baselines;
@@ -65,7 +66,7 @@ pub use walk::Piece;
 pub use write::{Count, StoreFull, Write, WritePiece};
 pub use writer::SAVE_BLOCK;
 
-/// The state of a replica.
+/// The CRDT state of a replica: all live entries, the causal context, and local indexes over both.
 #[derive(Default)]
 pub struct Store {
     writers: Writers,
@@ -75,57 +76,64 @@ pub struct Store {
     cells_forgotten: u64,
     key_count: usize,
     table: Table,
-    /// How many entries stand with their writers and not in the table.
+    /// Number of entries that are stored inline in their writer's record instead of in `table`.
     held_count: usize,
-    /// Sum of the writers' digests.
+    /// The state digest, which is the sum of all writers' digests.
     root: Digest,
-    /// Bytes of payloads on the heap and of cells' texts.
+    /// Total bytes of heap-allocated payloads and of the names and paths of cells.
     text_bytes: usize,
-    /// The number of checkpoints taken, plus 1.
+    /// The number of checkpoints taken, plus 1. Changes are tagged with this version so that
+    /// checkpoints can be incremental.
     save_version: u32,
     deadlines: Deadlines,
     records: Records,
-    /// How many cells have a generation. Without any, reads do not look for them.
+    /// Number of cells with a non-zero generation (counters with a TTL). While it is 0, reads skip
+    /// the lookup of such cells.
     generation_count: usize,
-    /// Set by the replica, which knows the members.
+    /// The format in which new TTLs are written. The replica sets it according to the versions of
+    /// its peers.
     pub ttl_format: TtlFormat,
     touched: Touched,
-    /// What views and triggers have yet to follow.
+    /// Changes that views and triggers have not processed yet.
     pub feed: Feed,
-    /// How many entries are baselines: mostly none, and then reads do not look for any.
+    /// Number of baseline entries, which record partial deletions of counters. It is normally 0,
+    /// and reads then skip the lookup.
     baseline_count: usize,
     repeats: Repeats,
     retries: RetryIndex,
     fold_count: usize,
     sums: Sums,
     retired: Retired,
-    /// The slots of the dependencies of tokens that were not yet found to be met.
+    /// Slots of the session-token dependency entries whose writes are not yet known to have
+    /// arrived.
     unmet: BTreeSet<u32>,
-    /// See the type.
+    /// Local writes that may reach peers only after their writer has been garbage-collected. Not
+    /// replicated.
     pub late: Late,
-    /// Local to this replica, and no part of the replicated state.
+    /// Counters from which the local writer's total was removed. Not replicated.
     pub removed_totals: RemovedTotals,
-    /// Likewise.
+    /// Other writers' counter totals that this replica recently deleted. Not replicated.
     deleted_totals: DeletedTotals,
 }
 
-/// A cell with live entries.
+/// The index and cached values of a cell that has at least one live entry.
 struct CellState {
     cell: Rc<Cell>,
-    /// Slots of the live entries in the table, by element and dot.
+    /// Table slots of the cell's live entries, sorted by set element and then by dot.
     entries: Blocks<u32>,
-    /// How many more stand with their writers.
+    /// Number of additional entries that are stored inline in their writer's record, and so are not
+    /// in `entries`.
     held: u32,
     /// For counters, the sum of each writer's newest entry.
     total: i128,
-    /// For counters, how many entries are not their writer's newest.
+    /// For counters, the number of entries that are superseded by a newer entry of the same writer.
     outdated: usize,
 }
 
-/// A cell's index, valid until the store next changes.
+/// A handle to a cell, valid until the store is next modified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CellRef(u32);
 
-/// An entry's slot, valid until the store next changes.
+/// A handle to a live entry, valid until the store is next modified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryRef(u32);

@@ -1,4 +1,4 @@
-//! Data structures and encodings that know nothing of Dayfly.
+//! General-purpose data structures and encodings that do not depend on the rest of Dayfly.
 
 pub mod blocks;
 pub mod codec;

@@ -1,4 +1,5 @@
-//! What a key can hold: its cells and their types, the bytes of an entry, and how clients write both in JSON.
+//! The data model of keys: cells, data types, the binary payloads of entries, and the JSON values
+//! that clients send.
 
 pub mod catalog;
 pub mod cell;

@@ -1,68 +1,74 @@
-//! Digests: sums that stand for sets of dots, so that they follow each change in constant time.
+//! Additive hashes of sets of dots, which can be updated in constant time when a dot is added or
+//! removed.
 //!
-//! A dot's share is its writer's id times a well-mixed word that its number gives: the multilinear hash of Carter and Wegman
-//! (*Universal classes of hash functions*, 1979) with the ids, which are random, as its keys. So two states of the same writers
-//! share a root by a chance of some 2^-64, whatever the writers did. It is no defence against a replica that lies, which could as
-//! well write what it wants.
+//! Each dot contributes its writer id multiplied by a hash of its sequence number. This is the
+//! multilinear hash of Carter and Wegman (*Universal classes of hash functions*, 1979), keyed by
+//! the random writer ids. Two different states with the same writers therefore collide with a
+//! probability of about 2^-64, regardless of what was written. The hash does not protect against a
+//! malicious replica, which could write arbitrary data anyway.
 
 use crate::ids::dot::WriterId;
 
-/// 128 bits that stand for a set; the digest of a union of disjoint sets is the sum of theirs.
+/// A 128-bit hash of a set. The digest of a union of disjoint sets is the sum of their digests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Digest(pub [u64; 2]);
 
-/// What a number of a dot gives to the digests of all writers' dots of this number.
+/// Hashes a sequence number. Multiplying the result by a writer's keys yields the digest of that
+/// writer's dot.
 pub fn spread(seq: u64) -> Digest {
-    // The fractional parts of the golden ratio and of the root of 2, made odd.
+    // The fractional parts of the golden ratio and of the square root of 2, made odd.
     Digest([0x9e37_79b9_7f4a_7c15, 0x6a09_e667_f3bc_c909].map(|odd| mix(seq.wrapping_add(1).wrapping_mul(odd))))
 }
 
 impl Digest {
-    /// What a replica tells in place of its root while it has stored state that is not joined yet: nobody is to compare with it, and
-    /// nobody is to think that there is no database.
+    /// Placeholder that a replica sends instead of its state digest while it is loading a
+    /// checkpoint. Peers must neither compare their state with it nor conclude that the database is
+    /// empty.
     pub const STILL_LOADING: Self = Self([u64::MAX; 2]);
 
-    /// The digest of one dot.
+    /// Returns the digest of a single dot.
     pub fn of(writer: WriterId, seq: u64) -> Self {
         spread(seq).by(Keys::of(writer))
     }
 
-    /// What numbers give, as [`spread`] has it, to the digests of the dots of writers with these keys.
+    /// Multiplies a hashed sequence number (see [`spread`]) by writer keys, which yields the digest
+    /// of those writers' dots with that sequence number.
     pub fn by(self, keys: Keys) -> Self {
         Self([self.0[0].wrapping_mul(keys.0[0]), self.0[1].wrapping_mul(keys.0[1])])
     }
 
-    /// Adds the digest of another set.
+    /// Adds the digest of a disjoint set.
     pub fn add(&mut self, other: Self) {
         self.0[0] = self.0[0].wrapping_add(other.0[0]);
         self.0[1] = self.0[1].wrapping_add(other.0[1]);
     }
 
-    /// Takes the digest of a part of the set away.
+    /// Subtracts the digest of a subset.
     pub fn subtract(&mut self, other: Self) {
         self.0[0] = self.0[0].wrapping_sub(other.0[0]);
         self.0[1] = self.0[1].wrapping_sub(other.0[1]);
     }
 
-    /// The digest of a set that has each element so many times.
+    /// Returns the digest of the multiset that contains each element `count` times.
     pub fn times(self, count: u64) -> Self {
         Self(self.0.map(|word| word.wrapping_mul(count)))
     }
 }
 
-/// What a writer's id is multiplied as; of several writers the sum, since each gives its share by itself.
+/// The hash multipliers derived from a writer id. The hash is linear, so the keys of several
+/// writers can be summed and multiplied once.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Keys([u64; 2]);
 
 impl Keys {
-    /// Those of one writer.
+    /// Derives the keys from a writer id.
     #[inline]
     pub fn of(writer: WriterId) -> Self {
         let (high, low) = ((writer.0 >> 64) as u64, writer.0 as u64);
         Self([low, high ^ low.rotate_left(32)])
     }
 
-    /// Adds those of others.
+    /// Adds the keys of other writers to this sum.
     #[inline]
     pub fn add(&mut self, others: Self) {
         self.0[0] = self.0[0].wrapping_add(others.0[0]);
@@ -70,7 +76,8 @@ impl Keys {
     }
 }
 
-/// A hash of texts, the same for every replica and version. It is no defence against who looks for texts with the same one.
+/// Hashes a sequence of byte strings. The result is stable across replicas and versions, but does
+/// not resist deliberate collisions.
 pub fn hash<'t>(texts: impl IntoIterator<Item = &'t [u8]>) -> u64 {
     texts.into_iter().fold(0, |hash, text| {
         let words = text.chunks(8).map(|bytes| {
@@ -88,8 +95,9 @@ impl std::fmt::Display for Digest {
     }
 }
 
-/// A bijection of 64-bit words in which each bit of the input changes about half of the output: the finaliser of
-/// Steele, Lea and Flood, *Fast splittable pseudorandom number generators* (OOPSLA 2014), variant 13 of D. Stafford.
+/// Mixes a 64-bit word bijectively, so that each input bit flips about half of the output bits.
+/// This is the finaliser of Steele, Lea and Flood, *Fast splittable pseudorandom number generators*
+/// (OOPSLA 2014), D. Stafford's variant 13.
 pub fn mix(word: u64) -> u64 {
     let word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

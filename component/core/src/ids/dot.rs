@@ -1,56 +1,61 @@
-//! Dots: the names of writes. The term is from Almeida, Shoker and Baquero, *Delta state replicated data types* (2018), section 7.
+//! Dots, the unique identifiers of writes, and the writer ids that they contain. The term is from
+//! Almeida, Shoker and Baquero, *Delta state replicated data types* (2018), section 7.
 
 use crate::time::Timestamp;
 
-/// Hours since 2020-01-01 UTC.
+/// A one-hour period, numbered from 2020-01-01 00:00 UTC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Era(pub u32);
 
-/// 2020-01-01 00:00 UTC in milliseconds since 1970.
+/// 2020-01-01 00:00 UTC as Unix time in milliseconds.
 const ERA_ZERO_MS: u64 = 1_577_836_800_000;
 const ERA_MS: u64 = 3_600_000;
 
 impl Era {
-    /// The era of a time; times before 2020 count as era 0.
+    /// Returns the era that contains `now`. Times before 2020 map to era 0.
     pub fn at(now: Timestamp) -> Self {
         let hours = now.0.saturating_sub(ERA_ZERO_MS) / ERA_MS;
         Self(u32::try_from(hours).unwrap_or(u32::MAX))
     }
 
-    /// When it begins.
+    /// Returns the time at which this one-hour era starts.
     pub fn start(self) -> Timestamp {
         Timestamp(ERA_ZERO_MS + u64::from(self.0) * ERA_MS)
     }
 
-    /// When it ends.
+    /// Returns the time at which the next era starts.
     pub fn end(self) -> Timestamp {
         self.start().plus_ms(ERA_MS)
     }
 }
 
-/// Marks an id that has the second of its making. Those of earlier versions are random there.
+/// Marker bits of a writer id that contains its creation time to the second. Ids from older
+/// versions have random bits in this position.
 const DATED: u16 = 0xda7f;
 
-/// The bit of a dated id that is used only for folding.
+/// Flag bit of a writer id that only writes the entries of folding (garbage collection of dead
+/// writers).
 const FOLDER: u128 = 1 << 44;
 
-/// The bit of a dated id that is used while the broker is away.
+/// Flag bit of a writer id that is used while the broker is unreachable.
 const OFFLINE: u128 = 1 << 45;
 
-/// The bit of a dated id that is used only while no member older than format 6 is known.
+/// Flag bit of a writer id that is used only while no known member is older than member format 6.
 const GENERATIONS: u128 = 1 << 46;
 
-/// An offline id is folded so much later than others.
+/// How much later an offline writer id is garbage-collected (folded) than a normal one: a week.
 const OFFLINE_MS: u64 = 7 * 24 * ERA_MS;
 
-/// An id that makes dots: 32 bits of era, 32 random bits, 32 with the second in the era, and 32 more random ones.
+/// The id under which a replica creates dots. From the most significant end, it holds 32 bits each
+/// of: era, randomness, flags with the second within the era, and more randomness.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-// Aligned as 64 bits are: at 16 bytes the component's allocator takes a slow path, and dots are a third larger.
+// Use 8-byte alignment. With 16-byte alignment the component's allocator takes a slow path, and
+// dots are a third larger.
 #[repr(Rust, packed(8))]
 pub struct WriterId(pub u128);
 
 impl WriterId {
-    /// A new id of this time.
+    /// Generates a random writer id whose creation time is `now`.
     pub fn fresh(now: Timestamp, chance: &mut dyn FnMut() -> u64) -> Self {
         let era = Era::at(now);
         let second = now.since_ms(era.start()) % ERA_MS / 1000;
@@ -59,71 +64,77 @@ impl WriterId {
         Self(u128::from(high) << 64 | u128::from(low))
     }
 
-    /// The same id for the writes of folding, which are no reason to fold again.
+    /// Returns this id flagged for the writes that folding itself makes. Such writes do not trigger
+    /// another round of folding.
     pub fn for_folding(self) -> Self {
         Self(self.0 | FOLDER)
     }
 
-    /// Whether [`Self::for_folding`] made it.
+    /// Returns whether this id was flagged by [`Self::for_folding`].
     pub fn is_for_folding(self) -> bool {
         self.is_dated() && self.0 & FOLDER != 0
     }
 
-    /// The same id for writes that may take long to reach other replicas.
+    /// Returns this id flagged for writes made while disconnected, which may take a long time to
+    /// reach other replicas.
     pub fn offline(self) -> Self {
         Self(self.0 | OFFLINE)
     }
 
-    /// Whether [`Self::offline`] made it.
+    /// Returns whether this id was flagged by [`Self::offline`].
     pub fn is_offline(self) -> bool {
         self.is_dated() && self.0 & OFFLINE != 0
     }
 
-    /// The same id for writes that follow the rules of member format 6 for TTLs and retries.
+    /// Returns this id flagged for writes that follow the TTL and retry rules of member format 6.
     pub fn with_generations(self) -> Self {
         Self(self.0 | GENERATIONS)
     }
 
-    /// Whether [`Self::with_generations`] made it.
+    /// Returns whether this id was flagged by [`Self::with_generations`].
     pub fn has_generations(self) -> bool {
         self.is_dated() && self.0 & GENERATIONS != 0
     }
 
-    /// Whether a version that folds has made it.
+    /// Returns whether this id contains its creation time to the second. Ids from versions without
+    /// folding do not.
     pub fn is_dated(self) -> bool {
         (self.0 >> 48) as u16 == DATED
     }
 
-    /// The second in which it was made; for an id of an earlier version, the start of its era.
+    /// Returns the creation time of this id, rounded down to the second. For an id from an older
+    /// version, returns the start of its era.
     pub fn made(self) -> Timestamp {
         let second = if self.is_dated() { (self.0 >> 32) as u64 & 0xfff } else { 0 };
         self.era().start().plus_ms(second * 1000)
     }
 
-    /// Its place in the order of folding. Two writers may share one, by a chance of 2^-32.
+    /// Returns this writer's position in the order in which writers are garbage-collected (folded).
+    /// Two writers created in the same second have equal ranks with probability 2^-32.
     pub fn rank(self) -> Rank {
         let delay_ms = if self.is_offline() { OFFLINE_MS } else { 0 };
         first_rank(self.made().plus_ms(delay_ms)) + u64::from((self.0 >> 64) as u32)
     }
 
-    /// When it was made.
+    /// Returns the era (hour) in which this id was created.
     pub fn era(self) -> Era {
         Era((self.0 >> 96) as u32)
     }
 }
 
-/// Orders writers by age, so that intervals can name many of them. From 1 to below [`RANK_END`].
+/// A number that orders writers by age, so that one interval can refer to many writers. Valid ranks
+/// are at least 1 and less than [`RANK_END`].
 pub type Rank = u64;
 
-/// Reached in the year 2156.
+/// Exclusive upper bound of writer ranks, which is reached in the year 2156.
 pub const RANK_END: Rank = u64::MAX << 32;
 
-/// The least rank of the writers that are made in this second.
+/// Returns the lowest possible rank of a writer created in the same second as `at`.
 pub fn first_rank(at: Timestamp) -> Rank {
     ((at.0.saturating_sub(ERA_ZERO_MS) / 1000).min((RANK_END >> 32) - 2) << 32) + 1
 }
 
-/// The second in which a writer of this rank was made.
+/// Returns the creation time, to the second, that is encoded in a writer rank.
 pub fn time_of_rank(rank: Rank) -> Timestamp {
     Timestamp(ERA_ZERO_MS + (rank.saturating_sub(1) >> 32) * 1000)
 }
@@ -134,16 +145,17 @@ impl std::fmt::Debug for WriterId {
     }
 }
 
-/// A writer's count of its writes, from 1.
+/// The sequence number of a write within its writer, starting at 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Seq(pub u64);
 
-/// The name of one write. The order (writer, sequence) is the *dot order* in which states are walked and transferred.
+/// The unique identifier of one write. States are traversed and transferred in *dot order*: by
+/// writer, then by sequence number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Dot {
-    /// Who wrote.
+    /// The writer that made the write.
     pub writer: WriterId,
-    /// Which of its writes.
+    /// The sequence number of the write within that writer.
     pub seq: Seq,
 }
 

@@ -1,5 +1,5 @@
-//! Sets of sequence numbers as intervals: the causal context of one writer, nearly always a single one. [`DotSet`] is the
-//! same over all writers.
+//! Sets of sequence numbers stored as intervals. `Intervals` holds the causal context of one
+//! writer, which is nearly always a single interval. [`DotSet`] holds one such set per writer.
 
 use std::collections::BTreeMap;
 
@@ -9,56 +9,57 @@ use crate::ids::dot::{Dot, Seq, WriterId};
 
 /// A set of sequence numbers.
 ///
-/// Invariant: the intervals are inclusive, ascending, and neither overlap nor touch, so equal sets have equal intervals.
+/// Invariant: the intervals are inclusive, ascending, and neither overlap nor touch, so equal sets
+/// have equal intervals.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Intervals {
     spans: Spans,
 }
 
-/// A single interval, as nearly all sets have, takes no heap.
+/// Inline capacity is one interval, so nearly all sets need no heap allocation.
 type Spans = SmallVec<[(u64, u64); 1]>;
 
-/// So many intervals are added one by one; more are merged.
+/// `extend` inserts up to this many intervals one by one, and uses a linear merge for more.
 const FEW_SPANS: usize = 4;
 
 impl Intervals {
-    /// The set of all numbers from `low` to `high`, both included.
+    /// Creates the set of all numbers in `low..=high`.
     pub fn span(low: u64, high: u64) -> Self {
         assert!(low <= high, "an interval ends before it begins");
         Self { spans: smallvec![(low, high)] }
     }
 
-    /// Whether the set is empty.
+    /// Returns whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.spans.is_empty()
     }
 
-    /// The intervals, ascending.
+    /// Iterates over the inclusive intervals in ascending order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, u64)> + '_ {
         self.spans.iter().copied()
     }
 
-    /// The intervals, ascending, as they stand in memory.
+    /// Returns the inclusive intervals as a sorted slice.
     pub fn spans(&self) -> &[(u64, u64)] {
         &self.spans
     }
 
-    /// How many intervals.
+    /// Returns the number of disjoint intervals in the set.
     pub fn interval_count(&self) -> usize {
         self.spans.len()
     }
 
-    /// How many numbers.
+    /// Returns the number of sequence numbers in the set.
     pub fn len(&self) -> u64 {
         self.spans.iter().map(|(low, high)| high - low + 1).sum()
     }
 
-    /// The greatest number; 0 for the empty set, since sequences begin at 1.
+    /// Returns the greatest number, or 0 if the set is empty (sequence numbers start at 1).
     pub fn max(&self) -> u64 {
         self.spans.last().map_or(0, |span| span.1)
     }
 
-    /// The only interval, as nearly all sets have.
+    /// Returns the interval if the set consists of exactly one, which is the common case.
     pub fn only(&self) -> Option<(u64, u64)> {
         match self.spans[..] {
             [only] => Some(only),
@@ -66,7 +67,7 @@ impl Intervals {
         }
     }
 
-    /// Whether the set holds this number.
+    /// Returns whether the set contains `n`.
     pub fn contains(&self, n: u64) -> bool {
         if let Some((low, high)) = self.only() {
             return (low..=high).contains(&n);
@@ -75,17 +76,17 @@ impl Intervals {
         self.spans.get(at).is_some_and(|span| span.0 <= n)
     }
 
-    /// Whether the set holds every number of this interval.
+    /// Returns whether the set contains every number in `low..=high`.
     pub fn covers(&self, low: u64, high: u64) -> bool {
         let at = self.spans.partition_point(|span| span.1 < low);
         self.spans.get(at).is_some_and(|span| span.0 <= low && high <= span.1)
     }
 
-    /// Adds an interval; true if that added a number.
+    /// Inserts `low..=high`. Returns whether any of these numbers was new.
     pub fn insert_span(&mut self, low: u64, high: u64) -> bool {
         assert!(low <= high, "an interval ends before it begins");
         if let Some(last) = self.spans.last_mut() {
-            // The usual case: a writer's next write.
+            // Fast path: a writer's next write extends the last interval.
             if last.0 <= low && low <= last.1.saturating_add(1) {
                 let added = high > last.1;
                 last.1 = last.1.max(high);
@@ -105,20 +106,21 @@ impl Intervals {
         added
     }
 
-    /// Adds a number; true if it was absent.
+    /// Inserts `n`. Returns whether it was new.
     pub fn insert(&mut self, n: u64) -> bool {
         self.insert_span(n, n)
     }
 
-    /// The part of the set within an interval.
+    /// Returns the subset that lies within `low..=high`.
     pub fn clip(&self, low: u64, high: u64) -> Self {
         let from = self.spans.partition_point(|span| span.1 < low);
         let spans = self.spans[from..].iter().take_while(|span| span.0 <= high);
         Self { spans: spans.map(|&(a, b)| (a.max(low), b.min(high))).collect() }
     }
 
-    /// Adds all numbers of another set. Only what lies within its bounds is looked at one by one: a replica that is filled gets
-    /// thousands of intervals with each piece, next to those that it has.
+    /// Inserts all numbers of `other`. Only existing intervals within the bounds of `other` are
+    /// visited, because a bootstrapping replica receives thousands of intervals per message,
+    /// adjacent to those that it already has.
     pub fn extend(&mut self, other: &Self) {
         if other.spans.len() <= FEW_SPANS {
             for (low, high) in other.iter() {
@@ -144,7 +146,8 @@ impl Intervals {
                 Some(_) | None => union.push((low, high)),
             }
         }
-        // In place as far as both reach, so that what lies behind is moved once.
+        // Overwrite in place as far as possible, so that the rest of the vector is shifted only
+        // once.
         let common = union.len().min(to - from);
         self.spans[from..from + common].copy_from_slice(&union[..common]);
         if common < to - from {
@@ -155,7 +158,7 @@ impl Intervals {
         }
     }
 
-    /// What both sets hold.
+    /// Returns the intersection of the two sets.
     pub fn intersect(&self, other: &Self) -> Self {
         let mut both = Self::default();
         let (mut mine, mut theirs) = (self.spans.iter().peekable(), other.spans.iter().peekable());
@@ -173,7 +176,7 @@ impl Intervals {
         both
     }
 
-    /// What this set holds and the other does not.
+    /// Returns the numbers that are in `self` but not in `other`.
     pub fn subtract(&self, other: &Self) -> Self {
         let mut rest = Self::default();
         let mut theirs = other.spans.iter().peekable();
@@ -204,7 +207,8 @@ impl Intervals {
         rest
     }
 
-    /// What is missing between 1 and the greatest number: dots that exist and were not seen.
+    /// Returns the numbers missing between 1 and the maximum. In a causal context, these are dots
+    /// that must exist but have not been received.
     pub fn gaps(&self) -> Self {
         let mut next = 1;
         let mut gaps = Self::default();
@@ -217,7 +221,7 @@ impl Intervals {
         gaps
     }
 
-    /// Bytes on the heap.
+    /// Returns the size of the heap allocation in bytes.
     pub fn heap_bytes(&self) -> usize {
         if self.spans.spilled() { self.spans.capacity() * size_of::<(u64, u64)>() } else { 0 }
     }
@@ -233,9 +237,9 @@ impl FromIterator<(u64, u64)> for Intervals {
     }
 }
 
-/// A set of dots.
+/// A set of dots, stored as intervals of sequence numbers per writer.
 ///
-/// Invariant: no writer stands with an empty set.
+/// Invariant: no writer maps to an empty set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DotSet {
     writers: BTreeMap<WriterId, Intervals>,
@@ -267,49 +271,50 @@ impl IntoIterator for DotSet {
 }
 
 impl DotSet {
-    /// Whether the set is empty.
+    /// Returns whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.writers.is_empty()
     }
 
-    /// Adds a dot.
+    /// Inserts a dot. Returns whether it was new.
     pub fn insert(&mut self, dot: Dot) -> bool {
         self.insert_span(dot.writer, dot.seq.0, dot.seq.0)
     }
 
-    /// Adds an interval of a writer's dots.
+    /// Inserts the dots `low..=high` of `writer`. Returns whether any of them was new.
     pub fn insert_span(&mut self, writer: WriterId, low: u64, high: u64) -> bool {
         self.writers.entry(writer).or_default().insert_span(low, high)
     }
 
-    /// Adds all dots of another set.
+    /// Inserts all dots of `other`.
     pub fn extend(&mut self, other: &Self) {
         other.iter().for_each(|(writer, intervals)| self.extend_writer(writer, intervals));
     }
 
-    /// Adds these dots of a writer.
+    /// Inserts the given sequence numbers of `writer`.
     pub fn extend_writer(&mut self, writer: WriterId, dots: &Intervals) {
         if !dots.is_empty() {
             self.writers.entry(writer).or_default().extend(dots);
         }
     }
 
-    /// Whether the set holds this dot.
+    /// Returns whether the set contains `dot`.
     pub fn contains(&self, dot: Dot) -> bool {
         self.writers.get(&dot.writer).is_some_and(|intervals| intervals.contains(dot.seq.0))
     }
 
-    /// The dots of one writer.
+    /// Returns the sequence numbers of `writer`, or `None` if the set has no dot of that writer.
     pub fn of(&self, writer: WriterId) -> Option<&Intervals> {
         self.writers.get(&writer)
     }
 
-    /// The writers with their dots, ascending.
+    /// Iterates over the writers and their sequence numbers, in order of writer id.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (WriterId, &Intervals)> + '_ {
         self.writers.iter().map(|(writer, intervals)| (*writer, intervals))
     }
 
-    /// The dots one by one, ascending: only for sets that are known to be small.
+    /// Iterates over the individual dots in ascending order. Use this only for small sets, since
+    /// one interval can hold a huge number of dots.
     pub fn dots(&self) -> impl Iterator<Item = Dot> + '_ {
         self.iter().flat_map(|(writer, intervals)| {
             let seqs = intervals.iter().flat_map(|(low, high)| low..=high);
@@ -317,12 +322,12 @@ impl DotSet {
         })
     }
 
-    /// How many dots.
+    /// Returns the number of dots in the set.
     pub fn dot_count(&self) -> u64 {
         self.iter().map(|(_, intervals)| intervals.len()).sum()
     }
 
-    /// How many writers.
+    /// Returns the number of writers that have a dot in the set.
     pub fn writer_count(&self) -> usize {
         self.writers.len()
     }

@@ -1,20 +1,23 @@
-//! What a client has read.
+//! The causal context of a client's earlier read, which limits a removal to the entries that the
+//! client has seen.
 
 use std::collections::BTreeMap;
 
 use crate::ids::dot::{Dot, Seq, WriterId};
 
-/// What a client had read when it asks for a removal.
+/// The state that a client had read before requesting a removal. The removal affects only this
+/// state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
-    /// Of each writer the greatest sequence number up to which everything was seen.
+    /// For each writer, the sequence number up to which the client has seen all dots.
     pub writers: BTreeMap<WriterId, Seq>,
-    /// What the writers had counted by then, by writer and the hash of the counter's cell.
+    /// The counter totals that the client saw, keyed by writer and by the hash of the counter's
+    /// cell.
     pub totals: BTreeMap<(WriterId, u32), i128>,
 }
 
 impl Observed {
-    /// Whether this was read.
+    /// Returns whether the client had seen the write with this dot.
     pub fn covers(&self, dot: Dot) -> bool {
         self.writers.get(&dot.writer).is_some_and(|seq| dot.seq <= *seq)
     }

@@ -1,29 +1,31 @@
-//! Ranges of dots in their order, by writer and then by number.
+//! Ranges of dots, ordered by writer and then by sequence number. Repair and checkpoints use them
+//! to split the state into pieces.
 
 use crate::ids::dot::{Dot, Seq, WriterId};
 
-/// A range in dot order: from `low`, included, to `high`, not included.
+/// The half-open range of dots `low..high`, ordered by writer and then by sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Range {
-    /// The first dot in it.
+    /// Inclusive lower bound.
     pub low: Dot,
-    /// The first dot behind it.
+    /// Exclusive upper bound.
     pub high: Dot,
 }
 
 impl Range {
-    /// All dots.
+    /// The range that contains every dot.
     pub const ALL: Self = Self {
         low: Dot { writer: WriterId(0), seq: Seq(0) },
         high: Dot { writer: WriterId(u128::MAX), seq: Seq(u64::MAX) },
     };
 
-    /// Whether it holds no dot.
+    /// Returns whether the range contains no dot.
     pub fn is_empty(self) -> bool {
         self.low >= self.high
     }
 
-    /// The lowest and the highest sequence number of a writer in the range.
+    /// Returns the inclusive bounds of the sequence numbers of `writer` within this range, or
+    /// `None` if the range contains none.
     pub fn span_of(self, writer: WriterId) -> Option<(u64, u64)> {
         let low = if writer == self.low.writer { self.low.seq.0 } else { 0 };
         let high = if writer == self.high.writer { self.high.seq.0.checked_sub(1)? } else { u64::MAX };
@@ -31,34 +33,34 @@ impl Range {
     }
 }
 
-/// A set of dots as ranges in dot order.
+/// A set of dots, stored as ranges in dot order.
 ///
-/// Invariant: they ascend, none is empty, and they neither overlap nor touch.
+/// Invariant: the ranges are sorted and non-empty, and neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ranges(Vec<Range>);
 
 impl Ranges {
-    /// All dots.
+    /// Creates the set that contains every dot.
     pub fn all() -> Self {
         Self(vec![Range::ALL])
     }
 
-    /// Whether no dot is in it.
+    /// Returns whether the set contains no dot.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The ranges, ascending.
+    /// Iterates over the ranges in ascending order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = Range> + '_ {
         self.0.iter().copied()
     }
 
-    /// How many ranges.
+    /// Returns the number of disjoint ranges.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Adds a range.
+    /// Inserts a range, merging it with any ranges that it overlaps or touches.
     pub fn insert(&mut self, range: Range) {
         if range.is_empty() {
             return;
@@ -73,7 +75,7 @@ impl Ranges {
         self.0.splice(from..to.max(from), [merged]);
     }
 
-    /// Takes a range away.
+    /// Removes all dots in `range` from the set.
     pub fn remove(&mut self, range: Range) {
         if range.is_empty() {
             return;

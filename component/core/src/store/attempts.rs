@@ -1,5 +1,6 @@
-//! Notices when a retried write needs attention: when it gains a second attempt, and when
-//! something that one of its attempts wrote is removed. `types/retries.rs` decides what follows.
+//! Detects when a retried write must be reconciled: when a second attempt with the same idempotency
+//! key arrives, and when an entry written by one of the attempts is removed. `types/retries.rs`
+//! does the reconciliation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -12,32 +13,37 @@ use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
 use crate::values::payload::request::{self, Effect, Overwritten, Recorded};
 
-/// A request with several attempts. Requests are ordered by their first attempts.
+/// A request that was applied more than once under the same idempotency key. Requests sort by their
+/// first attempt.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RetriedRequest {
-    /// The stamp and the record of its first attempt.
+    /// The timestamp of the first attempt and the dot of its idempotency record.
     pub first: (Stamp, Dot),
-    /// Its idempotency key.
+    /// The idempotency key that the attempts share.
     pub key: String,
 }
 
-/// Local indexes over the idempotency keys that have several records. They are empty otherwise.
+/// Local indexes over the idempotency keys that have more than one record. They are empty if no
+/// request was applied twice.
 #[derive(Debug, Default)]
 pub(super) struct RetryIndex {
-    /// The keys to check.
+    /// Idempotency keys whose attempts need to be reconciled.
     due: BTreeSet<String>,
-    /// By the dot of an attempt's record: its first sequence number and its key.
+    /// Maps the dot of an attempt's record to the attempt's first sequence number and its
+    /// idempotency key.
     attempts: BTreeMap<Dot, (u64, String)>,
-    /// The keys of the increments in a writer's total, by sequence number.
+    /// For each counter and writer, the idempotency keys of the retried increments, by sequence
+    /// number.
     increments: BTreeMap<(Cell, WriterId), BTreeMap<u64, String>>,
-    /// The entries that retries have overwritten, with the request of each retry.
+    /// Maps each entry that a retry has overwritten to the retried request.
     overwritten: BTreeMap<Overwritten, RetriedRequest>,
-    /// The totals in `increments` of which a part may have been deleted.
+    /// Counter totals that may have been partly deleted, and must be checked against `increments`.
     suspect: BTreeSet<(Cell, WriterId)>,
 }
 
 impl Store {
-    /// Checks whether a record that is about to be linked at `place` has the key of a neighbour.
+    /// Schedules the idempotency key of a new record for reconciliation if a record adjacent to
+    /// `place` may have the same key.
     pub(super) fn note_request(&mut self, cell: CellRef, place: Position, payload: &[u8]) {
         let index = &self.cells[cell.0 as usize].entries;
         let neighbours = [index.range(index.start(), place).next_back(), index.get(place)];
@@ -46,8 +52,8 @@ impl Store {
         }
     }
 
-    /// Makes the request due again when an entry of the attempt with this record is removed, or one
-    /// of its increments is deleted.
+    /// Tracks an attempt, so that its request is reconciled again when one of the attempt's entries
+    /// is removed or one of its increments is deleted.
     pub fn watch_attempt(&mut self, request: &RetriedRequest, record: Dot, effect: &Effect) {
         let (Effect(dots_before, added), key) = (effect, &request.key);
         self.retries.attempts.insert(record, (record.seq.0.saturating_sub(*dots_before), key.clone()));
@@ -61,12 +67,12 @@ impl Store {
         }
     }
 
-    /// The requests whose retries have overwritten one of these entries.
+    /// Returns the requests whose retries overwrote any of the given entries.
     pub fn overwriting_retries(&self, entries: RangeInclusive<Overwritten>) -> impl Iterator<Item = &RetriedRequest> {
         self.retries.overwritten.range(entries).map(|(_, request)| request)
     }
 
-    /// Notes an entry that has been linked, or unlinked if `is_removed`.
+    /// Updates the retry index for an entry that was inserted, or removed if `is_removed` is set.
     #[inline]
     pub(super) fn note_for_retries(&mut self, cell: u32, (writer, seq): (u32, u64), payload: &[u8], is_removed: bool) {
         if !self.retries.attempts.is_empty() {
@@ -75,7 +81,7 @@ impl Store {
         }
     }
 
-    /// The idempotency keys to check, each returned once.
+    /// Takes the set of idempotency keys whose attempts need to be reconciled.
     pub fn take_retried_keys(&mut self) -> BTreeSet<String> {
         while let Some(total) = self.retries.suspect.pop_first() {
             let deleted = self.deleted_up_to(&total.0, total.1);

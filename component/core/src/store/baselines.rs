@@ -1,12 +1,14 @@
-//! Counters of which a part was deleted.
+//! Partial deletion of counters.
 //!
-//! A counter has one total for each writer. A client that has read 2 and deletes just that cannot remove a total that is 3 by now, so
-//! it leaves a *baseline* of 2, which reads subtract. Of several the one with the highest dot counts. The writer is not involved, and may
-//! be dead.
+//! A counter stores one running total per writer. If a client reads 2 and deletes only what it
+//! read, it cannot remove a total that has since grown to 3. It writes a *baseline* of 2 instead,
+//! which reads subtract. If a writer has several baselines, the one with the highest dot applies.
+//! The writer takes no part in this, and may be dead.
 //!
-//! A baseline is wrong for a writer that has started again from zero since the read, because its total was removed. So such a writer
-//! first writes a *restart marker*: a total of 0, which stays below its later ones. Only the newest total of a writer counts, so earlier
-//! versions ignore the marker.
+//! A baseline must not apply if the writer's total was removed after the read and restarted from
+//! zero. A writer that restarts therefore first writes a *restart marker*: a total of 0 that
+//! remains stored alongside its later totals. Older versions ignore the marker, since only a
+//! writer's newest total counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,46 +19,50 @@ use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
 use crate::values::payload::total;
 
-/// How many removed totals are remembered. A replica takes a new writer id then, which has none.
+/// Maximum number of removed totals to track. At this limit the replica switches to a new writer
+/// id, which has no removed totals.
 const REMOVED_MAX: usize = 32_768;
 
-/// The counters from which a total of the local writer was removed: there it needs a restart marker.
+/// The counters from which the local writer's total was removed. Its next write to such a counter
+/// must be preceded by a restart marker (a total of 0).
 #[derive(Debug, Default)]
 pub struct RemovedTotals {
-    /// The local writer.
+    /// The id under which this replica currently writes.
     pub writer: Option<WriterId>,
-    /// Hashes of the cells, and of markers that have lost their total. A collision only costs a
-    /// marker.
+    /// Hashes of the affected counters, and of restart markers whose total was removed. A hash
+    /// collision only causes an unnecessary marker.
     pub cells: BTreeSet<u32>,
 }
 
 impl RemovedTotals {
-    /// For a writer that has not written yet.
+    /// Creates an empty set for a writer that has not written yet.
     pub fn of(writer: WriterId) -> Self {
         Self { writer: Some(writer), cells: BTreeSet::new() }
     }
 
-    /// Whether some may have been left out.
+    /// Returns whether the size limit is reached, in which case some removals may not be recorded.
     pub fn is_full(&self) -> bool {
         self.cells.len() >= REMOVED_MAX
     }
 
-    /// Whether a total may have been removed from this counter.
+    /// Returns whether the local writer's total may have been removed from this counter.
     pub fn contains(&self, cell: &Cell) -> bool {
         self.is_full() || (!self.cells.is_empty() && self.cells.contains(&cell.hash()))
     }
 }
 
-/// The memory for deleted totals, and what one takes without its texts: some 6,000 of them.
+/// Memory budget for remembering deleted totals. At `TOTAL_BYTES` each, excluding key names, it
+/// holds about 6,000.
 const DELETED_BYTES: u64 = 1 << 20;
 const TOTAL_BYTES: usize = 160;
 
-/// The latest totals of other writers that this replica has deleted. If a concurrent increment brings one back, it becomes a baseline.
-/// To write that at once would keep deletions from freeing memory.
+/// Counter totals of other writers that this replica recently deleted. If a concurrent increment
+/// brings a deleted amount back, the replica writes a baseline to subtract it. Writing the baseline
+/// at deletion time would keep deletions from freeing memory.
 #[derive(Debug)]
 pub(super) struct DeletedTotals {
     totals: Recent<(WriterId, Cell), Baseline>,
-    /// Those whose writer has a total in the counter again.
+    /// Deleted totals whose writer has since stored a new total in the same counter.
     returned: Vec<(Cell, Baseline)>,
 }
 
@@ -82,19 +88,22 @@ impl DeletedTotals {
 }
 
 impl Store {
-    /// The totals that this replica has deleted, and whose writers have got a later one since the last call.
+    /// Takes the totals that this replica deleted and whose writers have since stored a new total
+    /// in the same counter.
     pub fn take_returned_totals(&mut self) -> Vec<(Cell, Baseline)> {
         std::mem::take(&mut self.deleted_totals.returned)
     }
 
-    /// Whether a baseline would change the value of a counter: it applies, and none is as high.
+    /// Returns whether writing `baseline` would change the counter's value: it must apply, and no
+    /// applicable baseline of the same writer may be as recent.
     pub fn lacks_baseline(&self, counter: &Cell, baseline: Baseline) -> bool {
         let mut others = self.baselines(counter).filter(|(_, other)| other.up_to.writer == baseline.up_to.writer);
         self.applies(counter, baseline)
             && !others.any(|(_, other)| other.up_to >= baseline.up_to && self.applies(counter, other))
     }
 
-    /// Notes that an entry is about to be removed, and not replaced by its writer.
+    /// Records that `entry` is about to be removed without replacement, if it is a counter total of
+    /// the local writer.
     pub(super) fn note_removal(&mut self, entry: EntryRef) {
         let cell = &self.cells[self.entry(entry.0).cell as usize].cell;
         let is_own_total = cell.leaf.is_counter() && self.removed_totals.writer == Some(self.dot(entry).writer);
@@ -103,8 +112,8 @@ impl Store {
         }
     }
 
-    /// Notes the restart markers of the local writer that stay while the totals in these slots are
-    /// removed. That happens if the replica that deleted a total had not received its marker.
+    /// Records the local writer's restart markers that will be left behind when the totals in
+    /// `removed` are deleted. This happens if the deleting replica had not received the marker.
     pub(super) fn note_bare_markers(&mut self, removed: &[u32]) {
         for &slot in removed {
             let (cell, writer) = (CellRef(self.entry(slot).cell), self.dot(EntryRef(slot)).writer);
@@ -118,19 +127,22 @@ impl Store {
         }
     }
 
-    /// Whether the newest entry of the local writer in a counter is a marker, and not a total of 0.
+    /// Returns whether `entry`, the local writer's newest entry in a counter, is a leftover restart
+    /// marker rather than a real total of 0.
     pub fn is_bare_marker(&self, entry: EntryRef) -> bool {
         self.marker_hash(entry).is_some_and(|hash| self.removed_totals.cells.contains(&hash))
     }
 
-    /// Identifies a counter's entry in [`RemovedTotals`]. `None` if it cannot be a marker.
+    /// Returns the hash that identifies a restart marker in [`RemovedTotals`], or `None` if the
+    /// entry's total is not 0.
     fn marker_hash(&self, entry: EntryRef) -> Option<u32> {
         let cell = self.cell_of(entry);
         let is_zero = total::amount(cell.leaf, self.payload(entry)) == 0;
         is_zero.then(|| cell.hash().wrapping_add(self.dot(entry).seq.0 as u32))
     }
 
-    /// The value of a counter: its totals and sums, less baselines and repeats.
+    /// Returns the value of a counter: the writers' totals and folded sums, minus deleted amounts
+    /// (baselines) and duplicate increments (repeats).
     pub fn count(&self, counter: CellRef) -> i128 {
         if self.baseline_count == 0 && self.repeats.is_empty() && self.sums.is_unused() {
             return self.total(counter);
@@ -138,11 +150,12 @@ impl Store {
         let cell = &self.cells[counter.0 as usize].cell;
         let folded: i128 = self.sums_in_force(cell).iter().map(|sum| sum.totals - sum.deducted).sum();
         let count = self.total(counter) + folded - self.deductions(cell).values().sum::<i128>();
-        // A restart marker may still be on its way.
+        // Clamp at 0: a baseline can subtract too much while the writer's restart marker is still
+        // in transit.
         if cell.leaf == DataType::GCounter { count.max(0) } else { count }
     }
 
-    /// The part of a counter's value that these writers contribute.
+    /// Returns the part of a counter's value that the given writers contribute.
     pub(super) fn count_of_writers(&self, counter: &Cell, writers: &BTreeSet<WriterId>) -> i128 {
         let totals = writers.iter().filter_map(|writer| self.entry_of_writer(self.find(counter)?, *writer));
         let totals = totals.map(|entry| total::amount(counter.leaf, self.payload(entry)));
@@ -153,7 +166,8 @@ impl Store {
         if counter.leaf == DataType::GCounter { count.max(0) } else { count }
     }
 
-    /// The totals of some writers in a counter, with their baselines, repeats and sums.
+    /// Returns all entries of a counter that concern the selected writers: totals, baselines,
+    /// repeats and folded sums.
     pub(super) fn entries_of_counter(&self, counter: &Cell, is_meant: impl Fn(WriterId) -> bool) -> Vec<EntryRef> {
         let totals = self.find(counter).into_iter().flat_map(|found| self.entries(found));
         let totals = totals.map(|entry| (entry, self.dot(entry).writer));
@@ -163,8 +177,9 @@ impl Store {
         all.filter(|(_, writer)| is_meant(*writer)).map(|(entry, _)| entry).collect()
     }
 
-    /// The sequence number up to which a writer's increments no longer count in its total, because
-    /// of a restart marker or a baseline. `u64::MAX` if the writer has no total.
+    /// Returns the sequence number up to which a writer's increments have been deleted, according
+    /// to its restart marker or baseline. Returns `u64::MAX` if the writer has no total in the
+    /// counter.
     pub fn deleted_up_to(&self, counter: &Cell, writer: WriterId) -> u64 {
         let mut totals = self.find(counter).into_iter().flat_map(|found| self.entries_of_writer(found, writer));
         if totals.next().is_none() {
@@ -175,7 +190,8 @@ impl Store {
         marker.map(|marker| self.dot(marker)).max(baseline).map_or(0, |dot| dot.seq.0)
     }
 
-    /// What baselines and repeats take off the totals of a counter.
+    /// Returns, per writer, the amount to subtract from a counter for partial deletions (baselines)
+    /// and duplicate increments (repeats).
     pub fn deductions(&self, counter: &Cell) -> BTreeMap<WriterId, i128> {
         let in_force = self.baselines_in_force(counter);
         let mut all: BTreeMap<_, _> =
@@ -187,14 +203,14 @@ impl Store {
         all
     }
 
-    /// The baseline that counts for each writer that has one.
+    /// Returns the effective baseline of each writer: the applicable one with the highest dot.
     pub fn baselines_in_force(&self, counter: &Cell) -> BTreeMap<WriterId, (EntryRef, Baseline)> {
         let mut valid: Vec<_> = self.baselines(counter).filter(|(_, it)| self.applies(counter, *it)).collect();
         valid.sort_by_key(|(entry, baseline)| (baseline.up_to, self.dot(*entry)));
         valid.into_iter().map(|(entry, baseline)| (baseline.up_to.writer, (entry, baseline))).collect()
     }
 
-    /// All baselines of a counter, obsolete ones too.
+    /// Iterates over all baselines of a counter, including those that no longer apply.
     pub fn baselines(&self, counter: &Cell) -> impl Iterator<Item = (EntryRef, Baseline)> + use<'_> {
         let (leaf, found) = (counter.leaf, (self.baseline_count > 0).then(|| self.find(&counter.baselines())));
         let parse = |entry| (entry, Baseline::parse(self.payload(entry)).expect("payloads are checked on decoding"));
@@ -202,12 +218,14 @@ impl Store {
         entries.map(parse).filter(move |(_, baseline)| baseline.leaf == leaf)
     }
 
-    /// Whether the newest total of the baseline's writer continues the one that was deleted.
+    /// Returns whether a baseline applies, that is, whether its writer has a later total and has
+    /// not restarted from zero since.
     pub fn applies(&self, counter: &Cell, Baseline { leaf, up_to, total }: Baseline) -> bool {
         let entries = self.find(counter).into_iter().flat_map(|found| self.entries_of_writer(found, up_to.writer));
         let later = entries.take_while(|entry| self.dot(*entry) > up_to);
         let mut totals = later.map(|entry| total::amount(leaf, self.payload(entry)));
-        // A marker that is still on its way must not make a `gcounter` negative.
+        // Ignore a baseline that would make a `gcounter` negative: the restart marker must still be
+        // in transit.
         let can_continue = |newest| leaf != DataType::GCounter || (0..=newest).contains(&total);
         totals.next().is_some_and(can_continue) && totals.all(|older| older != 0)
     }

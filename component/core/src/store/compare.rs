@@ -1,8 +1,9 @@
-//! Finding the difference between two states without sending either.
+//! Computes the difference between two replicas' states without transferring either state.
 //!
-//! A *sketch* is small whatever the size of the state, and shows the difference if that is small too. Its items are the
-//! live dots, and the greatest sequence number seen of each writer (its *tail*). A *description* lists the context and
-//! the live dots as intervals, and always shows the difference.
+//! A *sketch* has a small size that is independent of the state, and can be decoded if the
+//! difference is small too. It contains the live dots and each writer's greatest seen sequence
+//! number (its *tail*). A *description* lists the causal context and the live dots as intervals. It
+//! is larger, but always yields the difference.
 
 use std::collections::BTreeMap;
 
@@ -15,30 +16,31 @@ use crate::structures::sketch::Sketch;
 use crate::wire::repair::Description;
 use crate::wire::words::{Item, Layout};
 
-/// What another state lacks, as far as it shows.
+/// The result of comparing the local state with a peer's summary: the dots to send to that peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lack {
-    /// Dots that the other state has not seen, or has live though they were removed here.
+    /// Dots that the peer has not seen, or that are still live at the peer but removed locally.
     pub dots: DotSet,
-    /// Whether the other state has something that is missing here.
+    /// Whether the peer has writes or removals that are missing locally.
     pub knows_more: bool,
 }
 
-/// The writers by tag. There may be very many, so only their indices are kept.
+/// An index of writers by tag (a short form of the writer id). It stores only writer indices, since
+/// there may be very many.
 pub(super) struct Tags<'a> {
     store: &'a Store,
     writers: Vec<(u32, u32)>,
 }
 
 impl Tags<'_> {
-    /// All that share this tag.
+    /// Iterates over all writers that have this tag.
     pub fn of(&self, tag: u32) -> impl Iterator<Item = WriterId> + '_ {
         let from = self.writers.partition_point(|(other, _)| *other < tag);
         let same = self.writers[from..].iter().take_while(move |(other, _)| *other == tag);
         same.map(|(_, index)| self.store.writers.get(*index).id())
     }
 
-    /// The only one that has it.
+    /// Returns the writer with this tag, or `None` if the tag is unknown or ambiguous.
     pub fn only(&self, tag: u32) -> Option<WriterId> {
         let mut writers = self.of(tag);
         writers.next().filter(|_| writers.next().is_none())
@@ -46,12 +48,13 @@ impl Tags<'_> {
 }
 
 impl Store {
-    /// A sketch of the state, without the dots of `except`.
+    /// Builds a sketch of the state, omitting the live dots in `except`.
     pub fn sketch(&self, symbols: usize, except: &DotSet) -> Sketch {
         self.sketch_of(Layout::WIDE, symbols, except)
     }
 
-    /// The same of words in this layout, which must have room for the numbers of all dots.
+    /// Builds a sketch whose items are encoded with `layout`, which must be wide enough for every
+    /// sequence number.
     pub(super) fn sketch_of(&self, layout: Layout, symbols: usize, except: &DotSet) -> Sketch {
         let items = self.writers.iter().flat_map(|(_, writer)| {
             let (tag, except) = (layout.tag(writer.id()), except.of(writer.id()));
@@ -72,7 +75,7 @@ impl Store {
         Tags { store: self, writers }
     }
 
-    /// Whether a sketch of this state has this item.
+    /// Returns whether a sketch of the local state would contain `item`.
     pub(super) fn has_item(&self, item: Item, tags: &Tags<'_>) -> bool {
         let has = |writer| {
             if item.is_tail { self.tail(writer) == item.seq } else { self.is_live(Dot { writer, seq: Seq(item.seq) }) }
@@ -80,8 +83,11 @@ impl Store {
         tags.of(item.tag).any(has)
     }
 
-    /// What the state behind a sketch lacks, besides `gaps`, which it left out of the sketch. `None`: the difference is too large
-    /// for the sketch. Where writers share a tag, a word stands for dots of all of them; sending too many dots does no harm.
+    /// Computes the dots that a peer is missing from its sketch and from `gaps`, the dots that it
+    /// omitted from the sketch. Returns `None` if the difference is too large to decode.
+    ///
+    /// If several writers share a tag, the result includes dots of all of them. Sending extra dots
+    /// is harmless.
     pub fn lack_by_sketch(&self, theirs: &Sketch, gaps: &DotSet) -> Option<Lack> {
         let layout = Layout::WIDE;
         let tags = self.tags(layout);
@@ -92,11 +98,12 @@ impl Store {
         let mut their_tails: BTreeMap<u32, u64> = BTreeMap::new();
         for item in difference.theirs.iter().map(|word| layout.item(*word)) {
             if item.is_tail {
-                // The lesser tail of writers with the same tag: sending too much does no harm.
+                // If writers share a tag, use the lowest tail: sending extra dots is harmless.
                 their_tails.entry(item.tag).and_modify(|tail| *tail = item.seq.min(*tail)).or_insert(item.seq);
                 lack.knows_more |= !of_tag(item.tag).any(|writer| self.tail(writer) >= item.seq);
             } else {
-                // Live there and not here. If it was seen here, its removal is missing there.
+                // The dot is live only at the peer. If we have seen it, the peer is missing its
+                // removal.
                 let seen = of_tag(item.tag).filter(|writer| self.knows(*writer, item.seq));
                 let dots: Vec<Dot> = seen.map(|writer| Dot { writer, seq: Seq(item.seq) }).collect();
                 lack.knows_more |= dots.is_empty();
@@ -106,7 +113,8 @@ impl Store {
             }
         }
         let mine = || difference.mine.iter().map(|word| layout.item(*word));
-        // Without a counterpart, all dots of the writer are missing there.
+        // If the peer's sketch has no tail for this writer, the peer is missing all of the writer's
+        // dots.
         mine().filter(|item| item.is_tail).for_each(|item| {
             their_tails.entry(item.tag).or_insert(0);
         });
@@ -118,7 +126,7 @@ impl Store {
                         lack.dots.insert_span(writer, their_tail + 1, item.seq);
                     }
                 } else if self.knows(writer, item.seq) {
-                    // Live here and not there: either not seen there, or removed there.
+                    // The dot is live only locally: the peer has either not seen it or removed it.
                     let dot = Dot { writer, seq: Seq(item.seq) };
                     lack.knows_more |= item.seq <= their_tail && !gaps.contains(dot);
                     lack.dots.insert(dot);
@@ -127,14 +135,15 @@ impl Store {
         }
         let none = Intervals::default();
         lack.knows_more |= self.gaps().iter().any(|(writer, unseen)| {
-            // A sketch does not show dots that were seen there and are not live.
+            // Check our own gaps separately, because a sketch does not list dots that the peer has
+            // seen and removed.
             let their_tail = their_tails.get(&layout.tag(writer)).copied().unwrap_or_else(|| self.tail(writer));
             !unseen.subtract(gaps.of(writer).unwrap_or(&none)).clip(1, their_tail).is_empty()
         });
         Some(lack)
     }
 
-    /// Describes the state within a range.
+    /// Lists the seen dots and the live dots within `range`.
     pub fn describe(&self, range: Range) -> Description {
         let mut description = Description::default();
         for (_, writer) in self.writers.range(range.low.writer, range.high.writer) {
@@ -149,7 +158,7 @@ impl Store {
         description
     }
 
-    /// What the described state lacks in the range.
+    /// Computes the dots in `range` that a peer is missing, given the description of its state.
     pub fn lack_by_description(&self, range: Range, theirs: &Description) -> Lack {
         let mine = self.describe(range);
         let none = Intervals::default();
@@ -172,7 +181,8 @@ impl Store {
         lack
     }
 
-    /// Splits a range into pieces of about `weight`, ascending and without gaps: a live entry weighs 1, an interval 2, a writer 8.
+    /// Splits `range` into consecutive, ascending subranges of about `weight` each. A live entry
+    /// weighs 1, an interval 2 and a writer 8.
     pub fn cut(&self, range: Range, weight: usize) -> Vec<Range> {
         let mut pieces = Vec::new();
         let (mut low, mut weighed) = (range.low, 0);
@@ -199,7 +209,7 @@ impl Store {
         pieces
     }
 
-    /// The greatest sequence number that it has seen of a writer, or 0.
+    /// Returns the greatest sequence number seen from `writer`, or 0 if the writer is unknown.
     pub fn tail(&self, writer: WriterId) -> u64 {
         self.writers.find(writer).map_or(0, |index| self.writers.get(index).tail())
     }

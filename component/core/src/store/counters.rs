@@ -1,9 +1,11 @@
-//! The fast path for counters. With many replicas that count, nearly every join replaces the last total of a writer by
-//! its next one. Here that needs no search, and 32 bytes a writer.
+//! Fast path for joining counter updates. When many replicas increment a counter, nearly every join
+//! replaces a writer's total with its next one. This module does that without searching the cell's
+//! index, and with 32 bytes of memory per writer.
 //!
-//! The rest of the store uses [`Store::put_count`], which joins such a part of a chunk or leaves it alone, and
-//! [`Store::hold`] and [`Store::release`], which move an entry from the table to its writer and back. Joins without all
-//! this have the same result, which the tests here check.
+//! The rest of the store calls [`Store::put_count`], which either joins a chunk part completely or
+//! changes nothing, and [`Store::hold`] and [`Store::release`], which move an entry from the table
+//! into its writer's record and back. The tests check that the general join produces the same
+//! state.
 
 mod advance;
 mod held;

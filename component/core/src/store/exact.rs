@@ -1,7 +1,8 @@
-//! The exact difference between two states that are nearly the same, proven by the root of the other one.
+//! Computes the exact difference between two nearly equal states, for fast-path repair.
 //!
-//! Both sides know nearly the same writers, so dots are sent in few bytes, which can be ambiguous. Therefore the other
-//! state is reconstructed, and the difference is used only if the result has the root of the other state.
+//! Both replicas know nearly the same writers, so dots are sent in a short form that can be
+//! ambiguous. The peer's state digest is therefore recomputed from the decoded difference, and the
+//! difference is used only if that digest matches the one that the peer sent.
 
 use std::collections::BTreeMap;
 
@@ -13,31 +14,34 @@ use crate::store::Store;
 use crate::structures::sketch::Sketch;
 use crate::wire::words::Layout;
 
-/// The most gaps that this state may have while it reconstructs another one from a list of gaps.
+/// Maximum number of dots missing locally for which `differ_by_gaps` still tries to reconstruct the
+/// peer's digest.
 const GUESSED_MAX: u64 = 4_096;
 
-/// The difference between this state and another.
+/// The exact difference between the local state and a peer's.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Difference {
-    /// Seen here and not there.
+    /// Dots that this replica has seen and the peer has not.
     pub unseen_there: DotSet,
-    /// Live there, and removed here.
+    /// Dots that are live at the peer but have been removed locally.
     pub gone_here: DotSet,
-    /// Live here, and removed there.
+    /// Dots that are live locally but have been removed at the peer.
     pub gone_there: DotSet,
-    /// Whether the other state has seen dots that are missing here.
+    /// Whether the peer has seen dots that this replica has not.
     pub knows_more: bool,
 }
 
 impl Store {
-    /// A sketch for [`Self::differ_by_sketch`], of a state without gaps.
+    /// Builds a sketch of short dots for a peer's [`Self::differ_by_sketch`]. The local causal
+    /// context must have no gaps.
     pub fn brief_sketch(&self, symbols: usize) -> (Layout, Sketch) {
         let greatest = self.writers.iter().map(|(_, writer)| writer.tail()).max();
         let layout = Layout::for_seqs_to(greatest.unwrap_or(0));
         (layout, self.sketch_of(layout, symbols, &DotSet::default()))
     }
 
-    /// The difference from a state with this root, no gaps and this sketch. `None`: it is too large, or uncertain.
+    /// Computes the difference from a peer that has no gaps, given its sketch and its state digest
+    /// `root`. Returns `None` if the difference is too large or cannot be verified.
     pub fn differ_by_sketch(&self, layout: Layout, theirs: &Sketch, root: Digest) -> Option<Difference> {
         if self.writers.iter().any(|(_, writer)| !layout.has_room_for(writer.tail())) {
             return None;
@@ -45,7 +49,7 @@ impl Store {
         let tags = self.tags(layout);
         let own = self.sketch_of(layout, theirs.symbols(), &DotSet::default());
         let items = own.subtract(theirs).decode(|word| self.has_item(layout.item(word), &tags))?;
-        // The tails there, of writers whose tail differs.
+        // The peer's greatest sequence number for each writer where it differs from ours.
         let mut tails = BTreeMap::new();
         let (mut live_here, mut live_there) = (Vec::new(), Vec::new());
         for (words, is_theirs) in [(&items.mine, false), (&items.theirs, true)] {
@@ -85,8 +89,9 @@ impl Store {
         (there == root).then_some(difference)
     }
 
-    /// The difference from a state with this root that lacks these dots. `None`: that is not the whole difference, or
-    /// it is uncertain.
+    /// Computes the difference from a peer that is missing the dots in `gaps` and has the state
+    /// digest `root`. Returns `None` if the gaps are not the whole difference, or if that cannot be
+    /// verified.
     pub fn differ_by_gaps(&self, gaps: &DotSet, root: Digest) -> Option<Difference> {
         let own = self.gaps();
         if own.dot_count() > GUESSED_MAX {
@@ -94,7 +99,8 @@ impl Store {
         }
         let none = Intervals::default();
         let mut unseen_there = DotSet::default();
-        // A gap here is a gap there too; or the dot was seen there, and is live or not.
+        // Compute the peer's digest for three cases: the dots missing locally are also missing at
+        // the peer, were all removed there, or are all live there.
         let [mut unseen, mut gone] = [self.root; 2];
         let mut live = Digest::default();
         for (writer, seen) in self.context() {
@@ -126,14 +132,15 @@ impl Store {
         Some(Difference { unseen_there, knows_more, ..Difference::default() })
     }
 
-    /// The writer with a tag, if there is only one.
+    /// Returns a function that maps a tag (a short writer id) to its writer, or to `None` if the
+    /// tag is unknown or ambiguous.
     pub fn writer_of_tag(&self, layout: Layout) -> impl Fn(u32) -> Option<WriterId> {
         let tags = self.tags(layout);
         move |tag| tags.only(tag)
     }
 }
 
-/// Changes a root as if other dots of a writer had been seen.
+/// Adjusts a state digest as if the causal context of `writer` were `after` instead of `before`.
 fn replace_seen(root: &mut Digest, writer: WriterId, before: &Intervals, after: &Intervals) {
     root.subtract(seen_digest(writer, before.iter()));
     root.add(seen_digest(writer, after.iter()));

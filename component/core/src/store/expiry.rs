@@ -1,12 +1,14 @@
-//! The index of deadlines, and garbage collection of expired entries.
+//! The index of TTL deadlines, and garbage collection of expired entries.
 //!
-//! A deadline only hides entries (`visible.rs`). They are removed later, when the replica knows
-//! that no extension is on its way (`replica/expiry.rs`). Removal makes no dot and needs no frame:
-//! every replica does it by itself, and one that was away learns of it as of any other removal.
+//! A passed deadline only hides entries (`visible.rs`). They are removed later, once the replica
+//! knows that no TTL extension is in transit (`replica/expiry.rs`). Removal creates no dot and
+//! sends no frame: every replica removes the entries independently, and a replica that was offline
+//! learns of it through repair, like any other removal.
 //!
-//! Snapshots are taken piece by piece, so a collection can fall between two pieces. If they showed
-//! a value without its statement, it would be back for good. So statements are removed by a later
-//! collection than the values of other writers that depend on them.
+//! Snapshots are taken in pieces, so a collection can run between two pieces. A snapshot that
+//! contained a value without its expiry entry would resurrect the value permanently. An expiry
+//! entry is therefore removed by a later collection than the other writers' values that depend on
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,49 +20,54 @@ use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::{Expiry, is_plain, of_target, target, target_of};
 
-/// Identifies an item: its base cell and, in a set, its element.
+/// Identifies the item that a TTL applies to: its base cell and, for a set, the element.
 pub type ItemKey = (Cell, Vec<u8>);
 
-/// In which format new TTLs may be written.
+/// The format in which new TTLs are written, which depends on the versions of the cluster's
+/// members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TtlFormat {
-    /// Member format 6: spans, covers and generation cells.
+    /// Member format 6, with lifetime spans, covers and generation cells.
     #[default]
     Generations,
-    /// Plain statements, because some member reads nothing else.
+    /// Expiry entries without a lifetime span, because some member cannot decode the newer format.
     Plain,
-    /// Plain statements, because this replica is bootstrapping and does not know all members yet.
+    /// Expiry entries without a lifetime span, because this replica is bootstrapping and does not
+    /// know all members yet.
     Undecided,
 }
 
-/// Local indexes over the entries of expiry cells, which are given by deadline and slot.
+/// Local indexes over expiry entries and covers, keyed by deadline and table slot.
 #[derive(Debug, Default)]
 pub(super) struct Deadlines {
-    /// The time by which reads hide entries.
+    /// The current time. Reads hide entries whose deadline is at or before it.
     now: Timestamp,
-    /// Statements and covers. Every expired lifetime has one here that is at or before `now`.
+    /// Expiry entries and covers, ordered by deadline. Every expired lifetime has at least one here
+    /// that is due at or before `now`.
     pending: BTreeSet<(Timestamp, u32)>,
-    /// Slots taken out of `pending` because their item outlived them. They return when a
-    /// statement of that item is added or removed.
+    /// Slots removed from `pending` because their deadline passed without the item expiring. They
+    /// move back when an expiry entry of that item is added or removed.
     outlived: BTreeSet<u32>,
-    /// Slots whose values have been collected, each with the time of that collection. It replaces
-    /// their deadline in `pending`.
+    /// Maps the slots whose values have been collected to the time of that collection. That time
+    /// replaces their deadline in `pending`.
     emptied: BTreeMap<u32, Timestamp>,
-    /// How many statements and covers need member format 6.
+    /// Number of expiry entries and covers that require member format 6.
     with_generations: usize,
-    /// The earliest deadline that was added to `pending` since the last inquiry.
+    /// The earliest deadline added to `pending` since the last call to
+    /// `take_earliest_added_deadline`.
     earliest_added: Option<Timestamp>,
-    /// Items with statements whose entries have changed.
+    /// Items with a TTL whose entries have changed since the last call to `take_changed_items`.
     changed: BTreeSet<ItemKey>,
 }
 
 impl Store {
-    /// The time by which reads hide entries.
+    /// Returns the time against which reads check TTL deadlines.
     pub fn now(&self) -> Timestamp {
         self.deadlines.now
     }
 
-    /// Moves that time, and reports the items that disappear or reappear to views and watches.
+    /// Sets the time against which reads check TTL deadlines. Items that disappear or reappear as a
+    /// result are reported to views and watches.
     pub fn set_time(&mut self, now: Timestamp) {
         let before = std::mem::replace(&mut self.deadlines.now, now);
         if before == now || self.deadlines.pending.is_empty() {
@@ -74,12 +81,13 @@ impl Store {
         }
     }
 
-    /// Whether any item has a TTL.
+    /// Returns whether any item has a TTL.
     pub fn has_ttls(&self) -> bool {
         !self.deadlines.pending.is_empty() || !self.deadlines.outlived.is_empty()
     }
 
-    /// Whether some TTL is stored in member format 6, which shows that the cluster is upgraded.
+    /// Returns whether any TTL is stored in member format 6, which implies that the whole cluster
+    /// has been upgraded.
     pub fn has_ttls_with_generations(&self) -> bool {
         self.deadlines.with_generations > 0
     }
@@ -92,23 +100,23 @@ impl Store {
         self.deadlines.pending.range(..=(self.now(), u32::MAX)).map(|(_, slot)| self.cell_of(EntryRef(*slot)))
     }
 
-    /// The earliest deadline that [`Self::collect_expired`] has not handled.
+    /// Returns the earliest deadline that [`Self::collect_expired`] has not processed yet.
     pub fn oldest_deadline(&self) -> Option<Timestamp> {
         self.deadlines.pending.first().map(|(at, _)| *at).into_iter().chain(self.oldest_sequenced_deadline()).min()
     }
 
-    /// The earliest deadline among the statements and covers that were added since the last call.
+    /// Returns the earliest deadline among the expiry entries and covers added since the last call.
     pub fn take_earliest_added_deadline(&mut self) -> Option<Timestamp> {
         self.deadlines.earliest_added.take()
     }
 
-    /// When the next item may disappear from reads.
+    /// Returns the next time at which an item may expire and disappear from reads.
     pub fn next_deadline(&self) -> Option<Timestamp> {
         self.deadlines.pending.range((self.now().plus_ms(1), 0)..).next().map(|(at, _)| *at)
     }
 
-    /// Removes lifetimes and sequenced keys whose deadline is at or before `horizon`, up to
-    /// `COLLECTED_MAX` of each. Returns whether the state has changed.
+    /// Removes the expired entries and sequenced idempotency keys whose deadline is at or before
+    /// `horizon`, at most `COLLECTED_MAX` items of each kind. Returns whether the state changed.
     pub fn collect_expired(&mut self, horizon: Timestamp) -> bool {
         let due = self.deadlines.pending.range(..=(horizon, u32::MAX)).take(COLLECTED_MAX);
         let items: BTreeSet<ItemKey> = due.map(|(_, slot)| self.item_key(EntryRef(*slot))).collect();
@@ -119,7 +127,8 @@ impl Store {
                 item.obsolete_covers().filter(|it| !item.is_marker_after(*it, horizon)).collect();
             for lifetime in item.lifetimes().iter().filter(|lifetime| lifetime.expiry.at <= horizon) {
                 let values = if lifetime.expiry.is_lifted { Vec::new() } else { item.values_of(lifetime) };
-                // The deadline of an `ivar` is chosen by its claims, and would change without them.
+                // An `ivar` loses its metadata together with its values, because its deadline
+                // depends on the competing values and would change without them.
                 let is_final = cell.leaf == DataType::IVar || self.may_remove_metadata(lifetime, &values, horizon);
                 let metadata = if is_final { &mut entries } else { &mut kept };
                 metadata.extend(item.metadata_of(lifetime));
@@ -133,7 +142,8 @@ impl Store {
         let has_changed = self.remove(gone).changed() | self.collect_sequenced_keys(horizon);
         items.iter().for_each(|item| self.mark_outlived(item, horizon));
         let Deadlines { now, pending, outlived, emptied, .. } = &mut self.deadlines;
-        // Those that an earlier collection has kept are still in `pending`.
+        // Reschedule the metadata that was kept. Metadata kept by an earlier collection is still in
+        // `pending`, and is skipped.
         for EntryRef(slot) in kept.into_iter().filter(|entry| outlived.remove(&entry.0)) {
             emptied.insert(slot, *now);
             pending.insert((*now, slot));
@@ -141,7 +151,8 @@ impl Store {
         has_changed
     }
 
-    /// Takes the due statements and covers that a collection has left of an item out of `pending`.
+    /// Moves an item's expiry entries and covers that are due but survived collection from
+    /// `pending` to `outlived`.
     fn mark_outlived(&mut self, (cell, element): &ItemKey, horizon: Timestamp) {
         let Some(statements) = self.find(&cell.expiry()) else { return };
         let left: Vec<EntryRef> = self.entries_of_element(statements, &target(cell.leaf, element)).collect();
@@ -156,11 +167,13 @@ impl Store {
         }
     }
 
-    /// Whether the statements and covers of an expired lifetime can be removed with these values.
+    /// Returns whether the expiry entries and covers of an expired lifetime can be removed in the
+    /// same collection as `values`.
     fn may_remove_metadata(&self, lifetime: &Lifetime, values: &[EntryRef], horizon: Timestamp) -> bool {
         let statements: Vec<EntryRef> = lifetime.statements().collect();
-        // A snapshot takes a writer's newest entries first, so it has the statement if it has the
-        // value. Without values, a peer may have collected them just now.
+        // A snapshot reads a writer's newest entries first, so if it contains a value it also
+        // contains that writer's later expiry entry. This does not help if there are no values: a
+        // peer may have collected them a moment ago.
         let follows_values = |statement| values.iter().all(|value| precedes(self.dot(*value), self.dot(statement)));
         let is_self_contained = matches!(statements[..], [only] if !values.is_empty() && follows_values(only));
         let has_waited =
@@ -168,18 +181,19 @@ impl Store {
         lifetime.expiry.is_lifted || is_self_contained || statements.iter().any(has_waited)
     }
 
-    /// The item that a statement or cover is about.
+    /// Returns the item that an expiry entry or cover applies to.
     pub fn item_key(&self, statement: EntryRef) -> ItemKey {
         let (leaf, element) = of_target(target_of(self.payload(statement))).expect("payloads are checked on decoding");
         (Cell { leaf, ..self.cell_of(statement).clone() }, element.to_vec())
     }
 
-    /// The items with a TTL that have changed since the last call.
+    /// Returns the items with a TTL that have changed since the last call.
     pub fn take_changed_items(&mut self) -> BTreeSet<ItemKey> {
         std::mem::take(&mut self.deadlines.changed)
     }
 
-    /// Notes that a cell has gained or lost an entry. Only called while some item has a TTL.
+    /// Marks an item as changed after its cell gained or lost an entry. Only called while some item
+    /// has a TTL.
     pub(super) fn note_item_change(&mut self, cell: u32, payload: &[u8]) {
         let cell = self.cell_at(CellRef(cell));
         if cell.has_value() && self.find(&cell.expiry()).is_some() {
@@ -188,7 +202,7 @@ impl Store {
         }
     }
 
-    /// Indexes an entry of an expiry cell that has just been linked.
+    /// Adds a newly inserted entry of an expiry cell to the deadline index.
     pub(super) fn index_deadline(&mut self, slot: u32) {
         let (cell, payload) = (self.cell_of(EntryRef(slot)), self.payload(EntryRef(slot)));
         let (at, is_plain) = (Expiry::of_payload(payload).at, is_plain(payload));
@@ -201,7 +215,8 @@ impl Store {
         self.review_item(slot);
     }
 
-    /// The inverse, for an entry that is about to be unlinked.
+    /// Removes an entry of an expiry cell from the deadline index, just before the entry itself is
+    /// removed.
     pub(super) fn forget_deadline(&mut self, slot: u32) {
         let (cell, payload) = (self.cell_of(EntryRef(slot)), self.payload(EntryRef(slot)));
         let (at, is_plain) = (Expiry::of_payload(payload).at, is_plain(payload));
@@ -214,7 +229,8 @@ impl Store {
         self.deadlines.pending.remove(&(at, slot));
     }
 
-    /// Adding or removing a statement can make any other statement of its item the deciding one.
+    /// Moves an item's `outlived` entries back to `pending` and marks the item as changed. Adding
+    /// or removing one expiry entry can change which of the others determines the deadline.
     fn review_item(&mut self, slot: u32) {
         let key = self.item_key(EntryRef(slot));
         if !self.deadlines.outlived.is_empty() {
@@ -229,7 +245,7 @@ impl Store {
         self.deadlines.changed.insert(key);
     }
 
-    /// Checks the indexes by brute force.
+    /// Asserts that the deadline indexes match a full scan of the store.
     pub(super) fn assert_deadlines(&self) {
         let cells = self.cells_from(&Cell::of_key("", DataType::ALL[0]));
         let cells = cells.filter(|(cell, _)| cell.leaf == DataType::Expiry && !holds_records(cell));
@@ -240,6 +256,6 @@ impl Store {
         let mut known: Vec<_> = pending.iter().copied().chain(outlived.iter().map(|slot| indexed(*slot))).collect();
         all.sort_unstable();
         known.sort_unstable();
-        assert_eq!(known, all, "each statement and cover is in exactly one index");
+        assert_eq!(known, all, "each expiry entry and cover is in exactly one index");
     }
 }

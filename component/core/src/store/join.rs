@@ -1,4 +1,5 @@
-//! The join: a dot that both sides have seen is live only if both have it live; a dot that is new here is taken over as it is.
+//! The CRDT join. A dot that both sides have seen stays live only if it is live on both sides. A
+//! dot that is new to this store is adopted as received, whether live or removed.
 
 use super::known_cells::KnownCells;
 use super::writer::Writer;
@@ -9,24 +10,28 @@ use crate::store::{EntryRef, Store};
 use crate::wire::chunk::{Chunk, ChunkEntries, ChunkEntry, ChunkPart};
 
 impl Store {
-    /// Joins a chunk.
+    /// Merges a chunk into the store, and returns what changed.
     pub fn join(&mut self, chunk: &Chunk) -> Joined {
         self.join_but(chunk, None)
     }
 
-    /// Joins a chunk that is a piece of a response, but adds its removals to `removals` in place of applying them: the
-    /// replacement of a removed entry may be in another piece, and if that is lost the entry must survive. This
-    /// includes dots that are unknown here: else this store would pass the removal on to others that have the entry.
+    /// Joins one piece of a repair response, but collects its removals in `removals` instead of
+    /// applying them.
+    ///
+    /// The replacement of a removed entry may be in another piece, and the entry must survive if
+    /// that piece is lost. Removals of dots that this store has not seen are deferred too, or it
+    /// would pass them on to replicas that still hold the entry.
     pub fn join_piece(&mut self, chunk: &Chunk, removals: &mut DotSet) -> Joined {
         self.join_but(chunk, Some(removals))
     }
 
-    /// Removes entries whose replacements are here.
+    /// Removes the entries with the given dots, and marks all of the dots as seen. Any replacement
+    /// entries must already be in the store.
     pub fn remove(&mut self, dots: impl IntoIterator<Item = (WriterId, Intervals)>) -> Joined {
         self.remove_but(dots, |_, context| context)
     }
 
-    /// Adds dots to the context, except live ones.
+    /// Marks the given dots as seen, without removing any live entry.
     pub fn see_gone(&mut self, dots: impl IntoIterator<Item = (WriterId, Intervals)>) -> Joined {
         self.remove_but(dots, |writer, context| {
             let live = context.iter().flat_map(|(low, high)| writer.live_within(low, high));
@@ -40,7 +45,8 @@ impl Store {
         limit: impl Fn(&Writer, Intervals) -> Intervals,
     ) -> Joined {
         let (mut joined, mut cells) = (Joined::default(), KnownCells::of(&[]));
-        // One by one, since there may be very many.
+        // Join one writer at a time instead of building a chunk, since there may be very many
+        // writers.
         for (writer, context) in dots {
             if self.is_retired(writer) {
                 continue;
@@ -58,7 +64,7 @@ impl Store {
     fn join_but(&mut self, chunk: &Chunk, mut removals: Option<&mut DotSet>) -> Joined {
         let mut joined = Joined::default();
         let mut cells = KnownCells::of(&chunk.cells);
-        // Searched all at once and first, so that the accesses to memory overlap.
+        // Look up all writers before the loop, so that the CPU can overlap the memory accesses.
         let known: Vec<_> = self.writers.search_all(chunk.parts.iter().map(|part| part.writer)).collect();
         for (part, known) in chunk.parts.iter().zip(known) {
             if self.ignores(part) {
@@ -84,7 +90,8 @@ impl Store {
         joined
     }
 
-    /// Sorts the writers by id if that is worth it, which changes their indices.
+    /// Sorts the writers by id if that is worth the cost, and updates the writer indices stored in
+    /// the table.
     pub(super) fn put_writers_in_order(&mut self) {
         if let Some(indices) = self.writers.put_in_order(self.table.len()) {
             self.table.iter_mut().for_each(|entry| entry.writer = indices[entry.writer as usize]);
@@ -92,7 +99,8 @@ impl Store {
     }
 
     pub(super) fn join_part(&mut self, writer: u32, part: &ChunkPart, cells: &mut KnownCells<'_>, joined: &mut Joined) {
-        // Else its slot would change on the way.
+        // Move an inline entry to the table first, so that its slot does not change during the
+        // join.
         self.release(writer);
         for (low, high) in part.context.iter() {
             let incoming = part.entries_of(low, high);
@@ -108,7 +116,8 @@ impl Store {
         joined.dots += self.see(writer, &part.context);
     }
 
-    /// The same, with removals added to `removals`.
+    /// Joins a chunk part like `join_part`, but collects its removals in `removals` instead of
+    /// applying them.
     fn join_part_but(
         &mut self,
         writer: u32,
@@ -117,7 +126,8 @@ impl Store {
         joined: &mut Joined,
         removals: &mut DotSet,
     ) {
-        // As above.
+        // Move an inline entry to the table first, so that its slot does not change during the
+        // join.
         self.release(writer);
         let (mut gone, mut unseen) = (Intervals::default(), Intervals::default());
         for (low, high) in part.context.iter() {
@@ -131,11 +141,13 @@ impl Store {
         }
         removals.extend_writer(part.writer, &unseen);
         removals.extend_writer(part.writer, &gone);
-        // Once for all intervals: a piece has thousands, and this takes time in proportion to the context of the writer.
+        // Update the causal context once for all intervals. A piece has thousands of them, and each
+        // update takes time linear in the size of the writer's context.
         joined.dots += self.see(writer, &part.entries.iter().map(|entry| (entry.seq, entry.seq)).collect());
     }
 
-    /// Adds the entries whose dots are new, and gives their number. The dots are not in the context yet.
+    /// Inserts the incoming entries whose dots have not been seen, and returns their number. The
+    /// caller must add the dots to the causal context afterwards.
     fn take_over(&mut self, writer: u32, incoming: &[ChunkEntry], cells: &mut KnownCells<'_>) -> usize {
         let mut added = 0;
         for entry in incoming {
@@ -148,7 +160,8 @@ impl Store {
         added
     }
 
-    /// The live entries in an interval that the chunk no longer has.
+    /// Returns the slots of the writer's live entries in `low..=high` that are not in `incoming`,
+    /// and so were removed by the sender.
     fn absent_from(&self, writer: u32, (low, high): (u64, u64), incoming: &[ChunkEntry]) -> Vec<u32> {
         let mut incoming = incoming.iter().map(|entry| entry.seq).peekable();
         let told = self.writers.get(writer).live_within(low, high);
@@ -161,7 +174,7 @@ impl Store {
 }
 
 impl ChunkPart {
-    /// The entries of an interval.
+    /// Returns this part's entries with sequence numbers in `low..=high`.
     fn entries_of(&self, low: u64, high: u64) -> &[ChunkEntry] {
         let first = self.entries.partition_point(|entry| entry.seq < low);
         let count = self.entries[first..].partition_point(|entry| entry.seq <= high);
@@ -180,9 +193,10 @@ mod tests {
         Cell::of_key(name, DataType::GCounter)
     }
 
-    /// What speaks of these dots of one writer, of which the last is a counter's total.
+    /// Builds a chunk that covers the dots `seqs` of one writer. The last dot holds the counter
+    /// total, and the others are removed.
     fn count(name: &str, seqs: &[u64], total: u8) -> Chunk {
-        let seq = *seqs.last().expect("there is one");
+        let seq = *seqs.last().expect("seqs is not empty");
         let entry = ChunkEntry { seq, cell: 0, payload: [total][..].into() };
         let context = seqs.iter().map(|seq| (*seq, *seq)).collect();
         Chunk { cells: vec![cell(name)], parts: vec![ChunkPart { writer: WRITER, context, entries: [entry].into() }] }
@@ -219,7 +233,8 @@ mod tests {
         assert_eq!(store.gaps(), gap);
     }
 
-    /// A write that put something and deleted it leaves a dot behind the count's, of nothing.
+    /// A write that adds an entry and then deletes it leaves a dot without an entry, later than the
+    /// counter's dot. The total must keep its own dot.
     #[test]
     fn a_count_that_is_told_with_a_later_dot_keeps_its_own() {
         let mut with_later = count("k", &[1, 2], 5);
@@ -234,8 +249,8 @@ mod tests {
         assert_eq!((total(&store, "k"), total(&store, "l"), store.entry_count()), (0, 6, 1));
     }
 
-    /// The second count came in a piece that does not tell that the first is no more; the third in one that does not speak
-    /// of the second.
+    /// The second total arrives without the removal of the first, and the third removes only one of
+    /// the two. Only the newest total may count.
     #[test]
     fn counts_that_came_in_pieces_count_once() {
         let store = joined(&[count("k", &[1], 5), count("k", &[2], 6), count("k", &[1, 3], 9)]);

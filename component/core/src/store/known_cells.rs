@@ -1,12 +1,13 @@
-//! The cells of a chunk or a tally, with their indices in the store.
+//! Maps the cell numbers used in an incoming delta to cell indices in the store.
 
 use crate::store::Store;
 use crate::values::cell::{Cell, DataType};
 
-/// Each is searched for once.
+/// Caches the store index of each cell of a delta, so that a join looks up each cell only once.
 pub(super) struct KnownCells<'a> {
     cells: &'a [Cell],
-    /// The indices found so far. All are forgotten when the store removes a cell.
+    /// The store indices found so far. The cache is cleared when the store removes a cell, since
+    /// indices are reused.
     indices: Vec<Option<u32>>,
     forgotten: u64,
 }
@@ -20,7 +21,8 @@ impl<'a> KnownCells<'a> {
         self.cells[cell as usize].leaf
     }
 
-    /// The index of a cell, if the store has it.
+    /// Returns the store index of the delta's cell number `cell`, or `None` if the store lacks that
+    /// cell.
     #[inline]
     pub fn find(&mut self, store: &Store, cell: u32) -> Option<u32> {
         if store.cells_forgotten != self.forgotten {
@@ -34,7 +36,8 @@ impl<'a> KnownCells<'a> {
         *index
     }
 
-    /// The index of a cell, which is added if it is new.
+    /// Returns the store index of the delta's cell number `cell`, adding the cell to the store if
+    /// necessary.
     pub fn index(&mut self, store: &mut Store, cell: u32) -> u32 {
         let found = self.find(store, cell);
         *self.indices[cell as usize].insert(found.unwrap_or_else(|| store.add_cell(&self.cells[cell as usize])))

@@ -1,24 +1,27 @@
-//! The leases of bounded counters, as they are stored. `types/rights.rs` has their meaning.
+//! Reads the stored leases of bounded counters. A lease is a replica's temporary, exclusive right
+//! to decrement by some amount (see `types/rights.rs`).
 
 use super::{EntryRef, Store};
 use crate::time::Timestamp;
 use crate::values::catalog::Catalog;
 
-/// Stored as `[amount, until, taken]`, or as `[amount, until]` in member formats before 6.
+/// A replica's temporary right to decrement a bounded counter. Stored as the JSON array `[amount,
+/// until, taken]`, or as `[amount, until]` before member format 6.
 pub struct Lease {
-    /// Its entry in the catalog of rights.
+    /// The entry in the rights catalog that stores this lease.
     pub entry: EntryRef,
-    /// The rights that it sets aside.
+    /// The amount reserved for the holder to decrement.
     pub amount: i128,
-    /// When its holder must have used it or given it back.
+    /// The time by which the holder must have used or returned the amount.
     pub until: Timestamp,
-    /// When it was taken, or `until` if that is not recorded. It expires with the counter's
-    /// lifetime at that time.
+    /// When the lease was acquired, or `until` if that was not recorded. If the counter has a TTL,
+    /// the lease expires with the lifetime that includes this time.
     pub taken: Timestamp,
 }
 
 impl Store {
-    /// All leases of the bounded counter with this name, those of expired lifetimes too.
+    /// Iterates over all leases of the bounded counter `name`, including leases from expired
+    /// lifetimes.
     pub fn leases<'s>(&'s self, name: &str) -> impl Iterator<Item = Lease> + use<'s> {
         self.find(&Catalog::Rights.cell(name)).into_iter().flat_map(|found| self.entries(found)).filter_map(|entry| {
             let numbers: Vec<u64> = serde_json::from_slice(self.payload(entry)).ok()?;

@@ -1,15 +1,17 @@
-//! The live entries of a writer, by sequence number.
+//! The compact reference to a live entry that each writer keeps in its index by sequence number.
 
 use crate::wire::chunk::SEQ_END;
 
-/// The sequence number and the slot of a live entry, in 8 bytes.
+/// The sequence number and table slot of a live entry, packed into 8 bytes and ordered by sequence
+/// number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Live(u64);
 
-/// This bit marks an entry that is stored with its writer; the lower bits are the index of that writer. The table
-/// cannot have as many slots: at 40 bytes an entry it would take 5 GiB, more than a component can.
+/// Slot flag for an entry that is stored inline in its writer's record. The lower bits are then the
+/// writer's index. Table slots never reach this bit: at 40 bytes per entry, the table would need 5
+/// GiB, more than a component can address.
 pub(super) const HELD: u32 = 1 << (SLOT_BITS - 1);
-/// Slots end before this.
+/// Exclusive upper bound of slot numbers.
 pub(super) const SLOT_END: u64 = 1 << SLOT_BITS;
 const SLOT_BITS: u32 = 28;
 const _: () = assert!(SEQ_END.trailing_zeros() + SLOT_BITS <= u64::BITS);
@@ -24,7 +26,7 @@ impl Live {
         self.0 >> SLOT_BITS
     }
 
-    /// The slot of an entry of this writer.
+    /// Returns the entry's slot. For an inline entry, the slot is derived from the index `writer`.
     pub fn slot(self, writer: u32) -> u32 {
         match self.slot_in_table() {
             HELD => HELD | writer,
@@ -32,13 +34,13 @@ impl Live {
         }
     }
 
-    /// The slot of an entry in the table.
+    /// Returns the raw slot bits, which are a valid slot only if the entry is in the table.
     pub fn slot_in_table(self) -> u32 {
-        // The cast holds: the mask leaves 28 bits.
+        // The cast is lossless because the mask leaves 28 bits.
         (self.0 & (SLOT_END - 1)) as u32
     }
 
-    /// The same slot with another sequence number.
+    /// Returns a reference to the same slot with the sequence number `seq`.
     pub fn at(self, seq: u64) -> Self {
         Self::new(seq, self.slot_in_table())
     }
@@ -53,6 +55,6 @@ mod tests {
         let live = Live::new(SEQ_END - 1, (SLOT_END - 1) as u32);
         assert_eq!((live.seq(), live.slot(0)), (SEQ_END - 1, (SLOT_END - 1) as u32));
         assert_eq!(Live::new(1, HELD).slot(7), HELD | 7);
-        assert!(Live::new(2, 0) > Live::new(1, 7), "the order is that of the sequence numbers");
+        assert!(Live::new(2, 0) > Live::new(1, 7), "entries sort by sequence number");
     }
 }

@@ -1,8 +1,10 @@
-//! Local indexes over the database's own records: idempotency keys and token dependencies.
+//! Local indexes over the database's internal records: idempotency keys and session token
+//! dependencies.
 //!
-//! Most records are removed at their deadline. Those of sequenced keys live for minutes only, so
-//! they wait for garbage collection as expired values do: a retry of the same request may still be
-//! in the inbox, and must meet the first attempt to be merged with it.
+//! Most records are removed at their deadline. Sequenced keys, which client libraries generate for
+//! automatic retries, live for only minutes. They wait for garbage collection like expired values,
+//! because a retry may still be in the inbox and can only be deduplicated while the first attempt's
+//! record exists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,62 +17,68 @@ use crate::values::payload::expiry::Expiry;
 use crate::values::payload::request::KeyKind;
 use crate::values::payload::{dependency, request};
 
-/// How many items or records one step of a collection handles. Clients are served between steps.
+/// Maximum number of items or records that one garbage collection step processes. Clients are
+/// served between steps.
 pub(super) const COLLECTED_MAX: usize = 500;
 
 #[derive(Debug, Default)]
 pub(super) struct Records {
-    /// The slots of the records that are removed at their deadline.
+    /// Deadlines and slots of the records that are removed as soon as their deadline passes.
     expiring: BTreeSet<(Timestamp, u32)>,
-    /// The slots of the records of sequenced keys.
+    /// Deadlines and slots of the records of sequenced idempotency keys, which wait for garbage
+    /// collection.
     sequenced: BTreeSet<(Timestamp, u32)>,
-    /// Those of `sequenced` that wait for the later deadline of another record with the same key.
+    /// Slots in `sequenced` whose removal is postponed, with the later deadline of another record
+    /// that has the same key.
     postponed: BTreeMap<u32, Timestamp>,
     caller_bytes: usize,
     sequenced_bytes: usize,
 }
 
-/// Whether the entries of this expiry cell are records of the database, and not TTLs of a value.
+/// Returns whether this expiry cell holds internal records (idempotency keys or session token
+/// dependencies) rather than the TTLs of a value.
 pub(super) fn holds_records(cell: &Cell) -> bool {
     request::is_cell(cell) || dependency::is_cell(cell)
 }
 
 impl Store {
-    /// The part of [`Self::bytes`] that the idempotency keys chosen by callers take.
+    /// Returns the part of [`Self::bytes`] used by idempotency keys that applications chose.
     pub fn caller_key_bytes(&self) -> usize {
         self.records.caller_bytes
     }
 
-    /// The part of [`Self::bytes`] that sequenced idempotency keys take.
+    /// Returns the part of [`Self::bytes`] used by sequenced idempotency keys, which client
+    /// libraries generate.
     pub fn sequenced_key_bytes(&self) -> usize {
         self.records.sequenced_bytes
     }
 
-    /// The bytes that count against the limit of the store. Callers' keys have their own budget.
+    /// Returns the bytes that count against the store's size limit. Idempotency keys chosen by
+    /// applications are excluded, because they have a separate budget.
     pub fn limited_bytes(&self) -> usize {
         self.bytes() - self.records.caller_bytes
     }
 
-    /// When the next record expires, apart from those of sequenced keys.
+    /// Returns the earliest deadline of any internal record, excluding sequenced idempotency keys.
     pub fn next_record_deadline(&self) -> Option<Timestamp> {
         self.records.expiring.first().map(|(at, _)| *at)
     }
 
-    /// The earliest deadline among the records of sequenced keys.
+    /// Returns the earliest deadline among the records of sequenced idempotency keys.
     pub(super) fn oldest_sequenced_deadline(&self) -> Option<Timestamp> {
         self.records.sequenced.first().map(|(at, _)| *at)
     }
 
-    /// Removes the oldest expired records, apart from sequenced keys. Returns whether there were
-    /// any.
+    /// Removes up to `COLLECTED_MAX` expired records, oldest first, excluding sequenced idempotency
+    /// keys. Returns whether any were removed.
     pub fn remove_expired_records(&mut self) -> bool {
         let expired = self.records.expiring.range(..=(self.now(), u32::MAX)).take(COLLECTED_MAX);
         let gone: DotSet = expired.map(|(_, slot)| self.dot(EntryRef(*slot))).collect();
         self.remove(gone).changed()
     }
 
-    /// Removes the oldest sequenced keys whose records have all expired by `horizon`. Returns
-    /// whether there were any.
+    /// Removes the oldest sequenced idempotency keys whose records have all expired by `horizon`.
+    /// Returns whether any were removed.
     pub(super) fn collect_sequenced_keys(&mut self, horizon: Timestamp) -> bool {
         let due: Vec<_> = self.records.sequenced.range(..=(horizon, u32::MAX)).take(COLLECTED_MAX).copied().collect();
         let mut gone = Vec::new();
@@ -94,7 +102,7 @@ impl Store {
         Expiry::of_payload(self.payload(EntryRef(slot))).at
     }
 
-    /// The kind of a record, its deadline and its memory.
+    /// Returns the kind, the deadline and the size in bytes of the record in `slot`.
     fn describe_record(&self, slot: u32) -> (KeyKind, Timestamp, usize) {
         let payload = &self.table.get(slot).payload;
         let is_request = request::is_cell(self.cell_of(EntryRef(slot)));
@@ -102,7 +110,7 @@ impl Store {
         (kind, self.deadline_of(slot), ENTRY_BYTES + payload.heap_bytes())
     }
 
-    /// Indexes a record that has just been linked.
+    /// Adds a newly inserted record to the deadline indexes and to the memory accounting.
     pub(super) fn index_record(&mut self, slot: u32) {
         let (kind, at, bytes) = self.describe_record(slot);
         let Records { expiring, sequenced, caller_bytes, sequenced_bytes, .. } = &mut self.records;
@@ -114,7 +122,8 @@ impl Store {
         if kind == KeyKind::Sequenced { sequenced } else { expiring }.insert((at, slot));
     }
 
-    /// The inverse, for a record that is about to be unlinked.
+    /// Removes a record from the deadline indexes and from the memory accounting, just before its
+    /// entry is removed.
     pub(super) fn forget_record(&mut self, slot: u32) {
         let (kind, at, bytes) = self.describe_record(slot);
         let Records { expiring, sequenced, postponed, caller_bytes, sequenced_bytes } = &mut self.records;
@@ -127,7 +136,7 @@ impl Store {
         if kind == KeyKind::Sequenced { sequenced } else { expiring }.remove(&(at, slot));
     }
 
-    /// Checks the indexes by brute force.
+    /// Asserts that the record indexes and byte counts match a full scan of the records.
     pub(super) fn assert_records(&self) {
         let cells = [request::cell(), dependency::cell()].map(|cell| self.find(&cell));
         let mut expected = Records::default();

@@ -1,7 +1,8 @@
-//! Increments that two replicas made for the same request.
+//! Cancels duplicate increments, which occur when two replicas apply the same retried request.
 //!
-//! Only a writer can change its total, and it may be dead. So whoever notices the repetition leaves a *repeat* beside the counter: the dot
-//! of the increment and its amount, which reads subtract. Equal repeats count once.
+//! Only a writer can change its own total, and it may be dead. The replica that detects the
+//! duplicate therefore writes a *repeat* entry next to the counter. It holds the dot and the amount
+//! of the duplicate increment, which reads subtract. Several repeats for the same dot count once.
 
 use std::collections::BTreeMap;
 
@@ -11,13 +12,15 @@ use crate::values::cell::Cell;
 use crate::values::payload::baseline::Baseline;
 use crate::values::payload::total;
 
-/// An index of the repeats, by counter and writer. After an outage a counter may have thousands, which no read should go through.
+/// An index of the repeat entries (cancelled duplicate increments) by counter and writer. After an
+/// outage a counter may have thousands, too many to scan on each read.
 #[derive(Debug, Default)]
 pub(super) struct Repeats(BTreeMap<Cell, BTreeMap<WriterId, OfWriter>>);
 
 #[derive(Debug, Default)]
 struct OfWriter {
-    /// By sequence number: the amount, and how many entries say so.
+    /// Maps the sequence number of a duplicate increment to its amount and the number of repeat
+    /// entries that cancel it.
     amounts: BTreeMap<u64, (i128, u32)>,
     sum: i128,
 }
@@ -58,12 +61,13 @@ impl Repeats {
 }
 
 impl Store {
-    /// The writers with repeats in a counter.
+    /// Iterates over the writers that have cancelled duplicate increments in `counter`.
     pub(super) fn repeating_writers(&self, counter: &Cell) -> impl Iterator<Item = WriterId> + use<'_> {
         self.repeats.0.get(counter).into_iter().flat_map(|writers| writers.keys().copied())
     }
 
-    /// How much of a writer's newest total comes from repetitions after this sequence number.
+    /// Returns how much of a writer's newest total comes from duplicate increments with sequence
+    /// numbers above `seq`.
     pub fn repeated_after(&self, counter: &Cell, writer: WriterId, seq: u64) -> i128 {
         let Some(own) = self.repeats.0.get(counter).and_then(|writers| writers.get(&writer)) else { return 0 };
         let mut totals = self.find(counter).into_iter().flat_map(|found| self.entries_of_writer(found, writer));
@@ -74,14 +78,15 @@ impl Store {
         own.sum - outside.map(|(_, (amount, _))| amount).sum::<i128>()
     }
 
-    /// The repeats of a counter, each with the writer that it is about.
+    /// Iterates over the repeat entries of a counter, each with the writer whose duplicate
+    /// increment it cancels.
     pub fn repeats(&self, counter: &Cell) -> impl Iterator<Item = (EntryRef, WriterId)> + use<'_> {
         let (leaf, found) = (counter.leaf, self.repeats.0.get(counter).and_then(|_| self.find(&counter.repeats())));
         let all = found.into_iter().flat_map(|found| self.entries(found)).map(|it| (it, parse(self.payload(it))));
         all.filter(move |(_, repeat)| repeat.leaf == leaf).map(|(entry, repeat)| (entry, repeat.up_to.writer))
     }
 
-    /// Whether the increment with this dot is cancelled by a repeat.
+    /// Returns whether the increment with this dot has been cancelled as a duplicate.
     pub fn has_repeat(&self, counter: &Cell, increment: Dot) -> bool {
         let own = self.repeats.0.get(counter).and_then(|writers| writers.get(&increment.writer));
         own.is_some_and(|own| own.amounts.contains_key(&increment.seq.0))

@@ -1,4 +1,6 @@
-//! Writers that are forgotten. The ledger names them by intervals of ranks, and joins ignore whatever still comes of them.
+//! Retires writers, the last step of folding (garbage collection of dead writers). The replicated
+//! folding state lists retired writers as intervals of ranks. They are removed from the causal
+//! context, and joins ignore any late deltas from them.
 
 use std::collections::BTreeMap;
 
@@ -12,65 +14,72 @@ use crate::values::payload::Payload;
 use crate::values::payload::fold::{self, Fold, Progress, Proposal, Tails};
 use crate::wire::chunk::{ChunkEntry, ChunkPart};
 
-/// The live entries of the ledger, merged.
+/// The replicated state of folding (garbage collection of dead writers), merged from all live
+/// entries of the folding cell.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
-    /// With the dots of their entries.
+    /// The pending proposals to fold old writers, each with the dot of its entry.
     pub proposals: Vec<(Dot, Proposal)>,
-    /// The furthest of concurrent ones.
+    /// How far folding has advanced. Among concurrent progress entries, the most advanced wins.
     pub progress: Progress,
-    /// See the type.
+    /// The last sequence numbers of the most recently folded writers.
     pub tails: Tails,
-    /// `None`: no writer was retired yet.
+    /// The rank of the database's first writer, or `None` if no writer has been retired yet.
     pub origin: Option<Rank>,
-    /// The ranks of retired writers.
+    /// The ranks of the writers that have been removed from the causal context.
     pub retired: Intervals,
-    /// Writers below this rank are folded or proposed, and must not write any more. 0: folding has not begun.
+    /// Writers below this rank are folded or proposed for folding, and must stop writing. It is 0
+    /// before the first proposal.
     pub closed: Rank,
-    /// The entries that `progress`, `tails` and `retired` are made of.
+    /// The dots of the entries from which `progress`, `tails` and `retired` were merged.
     pub results: Vec<Dot>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Retired {
     ledger: Ledger,
-    /// Whether its entries have changed since it was read.
+    /// Whether the folding entries have changed since the cached state was computed.
     pub is_outdated: bool,
 }
 
-/// Own writes that may reach the others only after their writer was folded. No part of the replicated state.
+/// Local writes that may reach peers only after their writer has been garbage-collected, and may
+/// have to be reapplied. Not replicated.
 #[derive(Debug, Default)]
 pub struct Late {
-    /// Their dots.
+    /// The dots of the writes that are at risk.
     pub dots: DotSet,
-    /// Their entries that folding has removed here.
+    /// The entries of these writes that folding has removed from the local store.
     pub dropped: Vec<(Dot, Cell, Payload)>,
 }
 
 impl Store {
-    /// The ledger as of the last [`Self::apply_ledger`].
+    /// Returns the folding state as of the last call to [`Self::apply_ledger`].
     pub fn ledger(&self) -> &Ledger {
         &self.retired.ledger
     }
 
-    /// Whether this writer is forgotten.
+    /// Returns whether `writer` has been garbage-collected and removed from the causal context.
     #[inline]
     pub fn is_retired(&self, writer: WriterId) -> bool {
         !self.ledger().retired.is_empty() && self.ledger().retired.contains(writer.rank())
     }
 
-    /// Whether a join passes over this part. The ledger of another database has to get through, whoever wrote it.
+    /// Returns whether a join must skip this chunk part because its writer is retired. Retirement
+    /// entries from a different database are accepted even from a retired writer.
     #[inline]
     pub(super) fn ignores(&self, part: &ChunkPart) -> bool {
         let is_foreign = |entry: &ChunkEntry| matches!(Fold::parse(&entry.payload), Ok(Fold::Retired { origin, .. }) if Some(origin) != self.ledger().origin);
         self.is_retired(part.writer) && !(part.writer.is_for_folding() && part.entries.iter().any(is_foreign))
     }
 
-    /// Forgets the writers that the ledger has retired, with any entries that they still have here. Gives whether the ledger has changed.
-    /// It is no part of a join, since these are removals, which wait until a repair has brought all replacements.
+    /// Recomputes the folding state, and removes retired writers together with their remaining
+    /// entries. Returns whether the folding state changed.
+    ///
+    /// This is separate from the join because it removes entries, which must wait until a running
+    /// repair has delivered all replacements.
     pub fn apply_ledger(&mut self) -> bool {
         let has_changed = self.retired.is_outdated;
-        // What is removed may be entries of an old ledger.
+        // Loop, because the entries removed below may themselves be part of the folding state.
         while std::mem::take(&mut self.retired.is_outdated) {
             let ledger = self.read_ledger();
             let is_kept = |writer: WriterId| !ledger.retired.contains(writer.rank());
@@ -78,7 +87,7 @@ impl Store {
             if !gone.is_empty() {
                 let entries: Vec<_> =
                     gone.iter().flat_map(|writer| self.entries_within(*writer, 0, u64::MAX)).collect();
-                // Else the removals would be ignored.
+                // Clear the list of retired writers first, since `remove` skips their dots.
                 self.retired.ledger = Ledger::default();
                 self.drop_folded(&entries);
                 self.root.subtract(self.seen_digest(|writer| !is_kept(writer)));
@@ -115,12 +124,14 @@ impl Store {
         }
         ledger.closed = ledger.proposals.iter().map(|(_, it)| it.until).fold(ledger.progress.until, Rank::max);
         ledger.origin = by_origin.keys().next().copied();
-        // Where two databases meet, as when a node is given the wrong folder, neither may retire the writers of the other.
+        // If two databases were merged, for example because a node loaded the wrong directory,
+        // neither may retire the other's writers. Use only the ranks that all of them have retired.
         ledger.retired = by_origin.into_values().reduce(|all, other| all.intersect(&other)).unwrap_or_default();
         ledger
     }
 
-    /// Removes entries of folded writers, and gives how many.
+    /// Removes entries of folded writers and returns how many were removed. Local writes that may
+    /// need to be reapplied are saved in `late_writes`.
     pub(super) fn drop_folded(&mut self, entries: &[EntryRef]) -> usize {
         if entries.is_empty() {
             return 0;
@@ -135,12 +146,12 @@ impl Store {
         self.remove(dots).removed
     }
 
-    /// The writers of the causal context.
+    /// Iterates over the ids of all writers in the causal context.
     pub fn writer_ids(&self) -> impl Iterator<Item = WriterId> + '_ {
         self.writers.iter().map(|(_, writer)| writer.id())
     }
 
-    /// The digest of the causal context of some writers.
+    /// Returns the digest of the causal context, restricted to the selected writers.
     pub fn seen_digest(&self, is_meant: impl Fn(WriterId) -> bool) -> Digest {
         let mut all = Digest::default();
         for (writer, seen) in self.context().filter(|(writer, _)| is_meant(*writer)) {

@@ -1,18 +1,20 @@
-//! Finds out whether a cell is the only one of its key with a value, to keep the count of keys.
+//! Determines whether a cell is the only one of its key that holds a value, which is needed to
+//! maintain the key count.
 
 use super::Store;
 use crate::values::cell::Cell;
 
 impl Store {
-    /// Whether the key of an absent cell has other values: fields of a map, or generations.
+    /// Returns whether the key of `cell`, which is not in the store, has values in other cells:
+    /// other map fields or other counter generations.
     pub(super) fn has_other_cells(&self, cell: &Cell) -> bool {
         (cell.key_type.has_fields() || cell.generation > 0 || self.generation_count > 0)
             && self.siblings(cell).any(Cell::has_value)
     }
 
-    /// The cells of the same key, nearest first.
+    /// Iterates over the cells that have the same key as `cell`, nearest first.
     ///
-    /// The TTLs of a map's fields are removed after their values, so a scan from the start of the
+    /// The TTLs of a map's fields are removed after their values, so scanning from the start of the
     /// key would take quadratic time. This order takes O(n log n) steps to remove or add n fields.
     fn siblings<'s>(&'s self, cell: &'s Cell) -> impl Iterator<Item = &'s Cell> {
         let is_sibling = |other: &&Cell| (other.key_type, &other.name) == (cell.key_type, &cell.name);

@@ -1,4 +1,5 @@
-//! Finds, adds and removes entries, and keeps the indexes up to date.
+//! Core operations of the store: looking up, inserting and removing entries while keeping all
+//! indexes consistent.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -16,93 +17,94 @@ use crate::structures::blocks::{Blocks, Position};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::{Payload, dependency, request, total};
 
-/// The part of an entry in the total of a counter.
+/// The effect of one entry on the cached total of a counter.
 struct Share {
     amount: i128,
-    /// Whether its writer has no other entry there.
+    /// Whether this is its writer's only entry in the counter.
     is_only: bool,
 }
 
-/// What a join changed.
+/// Counts of the changes that a join made to the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Joined {
-    /// New dots.
+    /// Number of dots added to the causal context.
     pub dots: u64,
-    /// New entries.
+    /// Number of entries inserted.
     pub added: usize,
-    /// Removed entries.
+    /// Number of entries removed.
     pub removed: usize,
 }
 
 impl Joined {
-    /// Counts entries that were replaced, with the new dots.
+    /// Records that `count` entries were replaced and `dots` new dots were seen.
     pub(super) fn replace(&mut self, count: usize, dots: u64) {
         self.dots += dots;
         self.added += count;
         self.removed += count;
     }
 
-    /// Whether the join changed the state.
+    /// Returns whether the join changed the state.
     pub fn changed(self) -> bool {
         self != Self::default()
     }
 }
 
-/// Memory of a writer, of one of which more than the newest dot is live, of a cell without text and of an entry in its
-/// orders, for [`Store::bytes`].
+/// Estimated size of a compact writer in bytes, for [`Store::bytes`]. The next constants estimate a
+/// heap-allocated writer, a cell without its strings, and an entry including its index slots.
 const WRITER_BYTES: usize = 34;
 const FULL_WRITER_BYTES: usize = 160;
 pub(super) const CELL_BYTES: usize = 192;
 pub(super) const ENTRY_BYTES: usize = 60;
 
 impl Store {
-    /// An empty store.
+    /// Creates an empty store.
     pub fn new() -> Self {
         Self { save_version: 1, ..Self::default() }
     }
 
-    /// The digest of the state: equal roots, equal states.
+    /// Returns the state digest. Replicas with equal digests are assumed to have equal states.
     pub fn root(&self) -> Digest {
         self.root
     }
 
-    /// How many live entries.
+    /// Returns the number of live entries.
     pub fn entry_count(&self) -> usize {
         self.table.len() + self.held_count
     }
 
-    /// How many of them are of folding, or dependencies of tokens.
+    /// Returns the number of live entries that are internal metadata for folding or session tokens.
     pub fn bookkeeping_count(&self) -> usize {
         self.fold_count + self.find(&dependency::cell()).map_or(0, |found| self.entry_count_of(found))
     }
 
-    /// How many keys, expired ones included.
+    /// Returns the number of keys, including expired keys that have not been collected yet.
     pub fn key_count(&self) -> usize {
         self.key_count
     }
 
-    /// How many writers the context holds.
+    /// Returns the number of writers in the causal context.
     pub fn writer_count(&self) -> usize {
         self.writers.len()
     }
 
-    /// Whether no dot was ever seen.
+    /// Returns whether the store has never seen a write.
     pub fn is_empty(&self) -> bool {
         self.root == Digest::default()
     }
 
-    /// The memory that the state takes, in bytes, estimated from counts.
+    /// Estimates the memory used by the state in bytes, from the numbers of entries, cells and
+    /// writers.
     pub fn bytes(&self) -> usize {
         self.table.len() * ENTRY_BYTES + self.cell_index.len() * CELL_BYTES + self.writer_bytes() + self.text_bytes
     }
 
-    /// The part of [`Self::bytes`] that the causal context takes.
+    /// Returns the part of [`Self::bytes`] used by the causal context.
     pub(super) fn writer_bytes(&self) -> usize {
         self.writers.len() * WRITER_BYTES + self.writers.full_count() * FULL_WRITER_BYTES
     }
 
-    /// The memory that the state takes on the heap, in bytes, as far as it is counted exactly: the table, the orders and
-    /// the contexts.
+    /// Returns the heap bytes of the structures that can be measured exactly: the entry table, the
+    /// sorted indexes, the causal context and the strings.
     pub fn heap_bytes(&self) -> usize {
         self.table.heap_bytes()
             + self.cells.iter().map(|cell| cell.entries.heap_bytes()).sum::<usize>()
@@ -110,23 +112,24 @@ impl Store {
             + self.text_bytes
     }
 
-    /// Whether this dot was seen, live or not.
+    /// Returns whether `dot` is in the causal context, whether or not its entry is still live.
     pub fn has_seen(&self, dot: Dot) -> bool {
         self.writers.find(dot.writer).is_some_and(|index| self.writers.get(index).has_seen(dot.seq.0))
     }
 
-    /// Whether all dots of a writer were seen up to this one.
+    /// Returns whether the causal context contains all dots of `writer` from 1 to `seq`.
     pub fn has_seen_up_to(&self, writer: WriterId, seq: Seq) -> bool {
         self.seen(writer).is_some_and(|seen| seen.covers(1, seq.0))
     }
 
-    /// Whether this dot's entry is live.
+    /// Returns whether the entry with this dot is present, that is, received and not removed.
     pub fn is_live(&self, Dot { writer, seq: Seq(seq) }: Dot) -> bool {
         let index = self.writers.find(writer);
         index.is_some_and(|index| self.writers.get(index).live_within(seq, seq).next().is_some())
     }
 
-    /// Whether all writes are here that were left out of tokens.
+    /// Returns whether this replica has all writes that were moved out of session tokens into
+    /// dependency entries, to keep the tokens short.
     pub fn meets_dependencies(&mut self) -> bool {
         let mut unmet = std::mem::take(&mut self.unmet);
         let is_missing = |dot: Dot| !self.has_seen_up_to(dot.writer, dot.seq) && !self.is_retired(dot.writer);
@@ -135,7 +138,7 @@ impl Store {
         self.unmet.is_empty()
     }
 
-    /// Whether all these dots were seen, or are of retired writers.
+    /// Returns whether every dot in `dots` is in the causal context or belongs to a retired writer.
     pub fn has_seen_all(&self, dots: &DotSet) -> bool {
         dots.iter().filter(|(writer, _)| !self.is_retired(*writer)).all(|(writer, wanted)| {
             let seen = self.seen(writer);
@@ -143,23 +146,25 @@ impl Store {
         })
     }
 
-    /// A writer's dots that were seen.
+    /// Returns the sequence numbers seen from `writer`, or `None` if the writer is unknown.
     pub fn seen(&self, writer: WriterId) -> Option<Cow<'_, Intervals>> {
         self.writers.find(writer).map(|index| self.writers.get(index).seen())
     }
 
-    /// The writers with their seen dots, ascending.
+    /// Iterates over the causal context: each writer with its seen sequence numbers, in order of
+    /// writer id.
     pub fn context(&self) -> impl DoubleEndedIterator<Item = (WriterId, Cow<'_, Intervals>)> + '_ {
         self.writers.iter().map(|(_, writer)| (writer.id(), writer.seen()))
     }
 
-    /// The sequence numbers of a writer's live entries, ascending.
+    /// Iterates over the sequence numbers of a writer's live entries in ascending order.
     pub fn live(&self, writer: WriterId) -> impl DoubleEndedIterator<Item = u64> + '_ {
         let live = self.writers.find(writer).map(|index| self.writers.get(index).live());
         live.into_iter().flatten().map(Live::seq)
     }
 
-    /// Unseen dots below seen ones of the same writer.
+    /// Returns the gaps in the causal context: unseen dots that precede a seen dot of the same
+    /// writer.
     pub fn gaps(&self) -> DotSet {
         let mut gaps = DotSet::default();
         for (writer, seen) in self.context() {
@@ -170,20 +175,19 @@ impl Store {
         gaps
     }
 
-    // --- reading ---
-
-    /// The cell, if it has live entries.
+    /// Looks up a cell. Returns `None` if it has no live entries.
     pub fn find(&self, cell: &Cell) -> Option<CellRef> {
         self.cell_index.get(cell).copied().map(CellRef)
     }
 
-    /// All cells with live entries, in order, from `from` on.
+    /// Iterates in order over all non-empty cells that are greater than or equal to `from`.
     pub fn cells_from<'s>(&'s self, from: &Cell) -> impl Iterator<Item = (&'s Cell, CellRef)> + use<'s> {
         let range = self.cell_index.range::<Cell, _>((Bound::Included(from), Bound::Unbounded));
         range.map(|(cell, index)| (&**cell, CellRef(*index)))
     }
 
-    /// The cells of one key, in order: one for a plain type, the leaves for a map.
+    /// Iterates in order over the cells of one key, including metadata cells. A map has a cell for
+    /// each leaf field.
     pub fn cells_of_key<'a>(
         &'a self,
         name: &'a str,
@@ -193,62 +197,63 @@ impl Store {
             .take_while(move |(cell, _)| &*cell.name == name && cell.key_type == key_type)
     }
 
-    /// Whether the key has a live entry.
+    /// Returns whether the key has a live value entry, whether or not its TTL has expired.
     pub fn has_key(&self, name: &str, key_type: DataType) -> bool {
         self.cells_of_key(name, key_type).any(|(cell, _)| cell.has_value())
     }
 
-    /// The live entries of a cell, for sets ordered by element.
+    /// Iterates over the live entries of a cell. Entries of a set are ordered by element.
     pub fn entries(&self, cell: CellRef) -> impl DoubleEndedIterator<Item = EntryRef> + '_ {
         self.cells[cell.0 as usize].entries.iter().chain(self.held_in(cell.0)).map(EntryRef)
     }
 
-    /// How many live entries a cell has.
+    /// Returns the number of live entries in a cell.
     pub fn entry_count_of(&self, cell: CellRef) -> usize {
         let state = &self.cells[cell.0 as usize];
         state.entries.len() + state.held as usize
     }
 
-    /// The live entries of a set's cell that hold this element.
+    /// Iterates over the live entries of a set that hold `element`.
     pub fn entries_of_element<'a>(&'a self, cell: CellRef, element: &'a [u8]) -> impl Iterator<Item = EntryRef> + 'a {
         self.entries_of_element_at(cell, element, self.element_place(cell, element))
     }
 
-    /// The live entries of a set's cell whose elements begin so.
+    /// Iterates over the live entries of a set whose element starts with `prefix`.
     pub fn entries_with<'a>(&'a self, cell: CellRef, begin: &'a [u8]) -> impl Iterator<Item = EntryRef> + 'a {
         let leaf = self.cell_at(cell).leaf;
         self.entries_from(cell, begin).take_while(move |entry| leaf.element(self.payload(*entry)).starts_with(begin))
     }
 
-    /// The live entries of a set's cell whose elements are not less than this.
+    /// Iterates over the live entries of a set whose element is greater than or equal to `least`.
     pub fn entries_from<'s>(&'s self, cell: CellRef, least: &[u8]) -> impl Iterator<Item = EntryRef> + use<'s> {
         let entries = &self.cells[cell.0 as usize].entries;
         entries.range(self.element_place(cell, least), entries.end()).map(EntryRef)
     }
 
-    /// The least element of a set's cell that is not less than this.
+    /// Returns the smallest element of a set that is greater than or equal to `least`.
     pub fn element_from(&self, cell: CellRef, least: &[u8]) -> Option<&[u8]> {
         let entry = self.entries_from(cell, least).next()?;
         Some(self.cell_at(cell).leaf.element(self.payload(entry)))
     }
 
-    /// A writer's live entries from one sequence number to another.
+    /// Iterates over the live entries of `writer` with sequence numbers in `first..=last`.
     pub fn entries_within(&self, writer: WriterId, first: u64, last: u64) -> impl Iterator<Item = EntryRef> + '_ {
         let within = move |index| self.writers.get(index).live_within(first, last).map(move |live| live.slot(index));
         self.writers.find(writer).into_iter().flat_map(within).map(EntryRef)
     }
 
-    /// The cell at this index.
+    /// Returns the cell that a handle refers to.
     pub fn cell_at(&self, cell: CellRef) -> &Cell {
         &self.cells[cell.0 as usize].cell
     }
 
-    /// The cell of an entry.
+    /// Returns the cell that contains `entry`.
     pub fn cell_of(&self, entry: EntryRef) -> &Cell {
         &self.cells[self.entry(entry.0).cell as usize].cell
     }
 
-    /// As [`Self::entries_of_element`], with the position of the element.
+    /// Works like [`Self::entries_of_element`], but starts at the known position of the element
+    /// instead of searching.
     pub(super) fn entries_of_element_at<'a>(
         &'a self,
         cell: CellRef,
@@ -264,21 +269,24 @@ impl Store {
             .map(EntryRef)
     }
 
-    /// The position of the first entry with this element in the cell of a set, or where it would be inserted.
+    /// Returns the position of the first entry with `element` in a set's index, or the position
+    /// where it would be inserted.
     pub(super) fn element_place(&self, cell: CellRef, element: &[u8]) -> Position {
         let state = &self.cells[cell.0 as usize];
         let of_slot = |slot: &u32| compare(state.cell.leaf.element(&self.table.get(*slot).payload), element);
-        // Never equal, so that the search ends before all entries with this element.
+        // Never return `Equal`, so that the binary search finds the lower bound of the matching
+        // entries.
         state.entries.search(|slot| of_slot(slot).then(Ordering::Greater)).unwrap_or_else(|place| place)
     }
 
-    /// The newest entry of a writer in a counter: the one that counts.
+    /// Returns the newest entry of `writer` in a counter. Only this entry contributes to the
+    /// counter's value.
     pub fn entry_of_writer(&self, cell: CellRef, writer: WriterId) -> Option<EntryRef> {
         let index = self.writers.find(writer)?;
         self.counter_entry(cell.0, index).map(EntryRef)
     }
 
-    /// All entries of a writer in a counter, newest first.
+    /// Iterates over all entries of `writer` in a counter, newest first.
     pub fn entries_of_writer(&self, cell: CellRef, writer: WriterId) -> impl Iterator<Item = EntryRef> + '_ {
         std::iter::successors(self.entry_of_writer(cell, writer), move |newer| {
             let newer = self.entry(newer.0);
@@ -286,27 +294,27 @@ impl Store {
         })
     }
 
-    /// The sum of a counter cell's entries, of each writer the newest.
+    /// Returns the cached sum of each writer's newest total in a counter cell.
     pub fn total(&self, cell: CellRef) -> i128 {
         self.cells[cell.0 as usize].total
     }
 
-    /// An entry's bytes.
+    /// Returns the payload of `entry`.
     pub fn payload(&self, entry: EntryRef) -> &[u8] {
         self.entry(entry.0).payload
     }
 
-    /// An entry's dot.
+    /// Returns the dot of `entry`.
     pub fn dot(&self, entry: EntryRef) -> Dot {
         let entry = self.entry(entry.0);
         Dot { writer: self.writers.get(entry.writer).id(), seq: Seq(entry.seq) }
     }
 
-    // --- links between the table and its orders ---
-
-    /// Inserts an entry into the table and all indexes. The digest of the writer is outdated until [`Self::refresh`].
+    /// Inserts an entry into the table and all indexes. The writer's digest is stale until
+    /// [`Self::refresh`].
     pub(super) fn link(&mut self, writer: u32, cell: u32, seq: u64, payload: Payload) {
-        // An entry that the writer holds belongs to the same index.
+        // Move the writer's inline entry into the cell's index first, since it can affect the
+        // insertion position.
         self.release(writer);
         let state = &self.cells[cell as usize];
         match self.place(state, state.cell.leaf.element(&payload), writer, seq) {
@@ -315,7 +323,7 @@ impl Store {
         }
     }
 
-    /// The same, with the position in the index of the cell.
+    /// Inserts an entry like `link`, at a known position in the cell's index.
     pub(super) fn link_at(&mut self, place: Position, writer: u32, cell: u32, seq: u64, payload: Payload) {
         self.release(writer);
         self.text_bytes += payload.heap_bytes();
@@ -349,7 +357,8 @@ impl Store {
         }
     }
 
-    /// Removes an entry from the table and all indexes, and its cell if it was the last.
+    /// Removes an entry from the table and all indexes. Also removes its cell if that becomes
+    /// empty.
     pub(super) fn unlink(&mut self, slot: u32) -> Entry {
         let entry = self.unlink_keeping_cell(slot);
         let state = &self.cells[entry.cell as usize];
@@ -367,10 +376,14 @@ impl Store {
         entry
     }
 
-    /// The same, where the cell gets another entry next.
+    /// Removes an entry like `unlink`, but keeps the cell even if it becomes empty, for callers
+    /// that insert another entry next.
     pub(super) fn unlink_keeping_cell(&mut self, slot: u32) -> Entry {
-        let slot =
-            if slot & HELD == 0 { slot } else { self.release(slot & !HELD).expect("the slot says that it holds one") };
+        let slot = if slot & HELD == 0 {
+            slot
+        } else {
+            self.release(slot & !HELD).expect("a slot flagged as inline has an inline entry")
+        };
         let entry = self.table.get(slot);
         let (writer, cell, seq) = (entry.writer, entry.cell, entry.seq);
         let state = &self.cells[cell as usize];
@@ -399,12 +412,15 @@ impl Store {
         self.note_for_retries(cell, (writer, seq), &entry.payload, true);
         self.cells[cell as usize].entries.remove_at(place);
         let removed = self.writers.get_mut(writer).remove_live(seq, self.save_version);
-        assert_eq!(removed.slot(writer), slot, "the orders by writer and by cell disagree");
+        assert_eq!(removed.slot(writer), slot, "the writer index and the cell index disagree");
         entry
     }
 
-    /// What an entry between `place` and `behind` adds to the total of a counter. Of each writer only the newest entry counts. An
-    /// older one is there as well while the piece of a response that removes it is missing: repair sends newest dots first.
+    /// Computes how an entry at `place`, followed in the index by `next`, changes a counter's
+    /// total.
+    ///
+    /// Only a writer's newest entry counts. An older one can be present too, because repair sends
+    /// the newest dots first and its removal may not have arrived yet.
     fn share(&self, state: &CellState, place: Position, behind: Option<u32>, writer: u32, payload: &[u8]) -> Share {
         let of_writer =
             |slot: Option<u32>| slot.map(|slot| self.table.get(slot)).filter(|entry| entry.writer == writer);
@@ -417,43 +433,49 @@ impl Store {
         Share { amount, is_only: before.is_none() }
     }
 
-    /// The entry in a slot.
+    /// Returns the entry in `slot`, whether it is stored in the table or inline in its writer's
+    /// record.
     pub(super) fn entry(&self, slot: u32) -> EntryView<'_> {
         if slot & HELD == 0 {
             let Entry { payload, writer, cell, seq } = self.table.get(slot);
             return EntryView { payload, writer: *writer, cell: *cell, seq: *seq };
         }
         let writer = slot & !HELD;
-        let (cell, seq, payload) = self.writers.get(writer).held().expect("the slot says that it holds one");
+        let (cell, seq, payload) =
+            self.writers.get(writer).held().expect("a slot flagged as inline has an inline entry");
         EntryView { payload, writer, cell, seq }
     }
 
-    /// Adds dots of a writer to the context. Gives how many were new. The digest is outdated until [`Self::refresh`].
+    /// Adds a writer's dots to the causal context, and returns how many were new. The digest is
+    /// stale until [`Self::refresh`].
     pub(super) fn see(&mut self, writer: u32, dots: &Intervals) -> u64 {
         self.release(writer);
         self.writers.get_mut(writer).see(dots, self.save_version)
     }
 
-    /// Updates the digest of a writer, and the root.
+    /// Recomputes a writer's digest and updates the state digest accordingly.
     pub(super) fn refresh(&mut self, writer: u32) {
         self.refresh_from(self.writers.get(writer).digest(), writer);
     }
 
-    /// The same, with the digest of the writer before the change.
+    /// Recomputes a writer's digest and updates the state digest. `before` is the writer's digest
+    /// before the change.
     pub(super) fn refresh_from(&mut self, before: Digest, writer: u32) {
         self.root.subtract(before);
         self.root.add(self.writers.refresh(writer).digest());
         self.hold(writer);
     }
 
-    /// The position of an entry in the index of its cell.
+    /// Searches a cell's index for an entry. Returns its position, or `Err` with the position where
+    /// it would be inserted.
     pub(super) fn place(&self, state: &CellState, element: &[u8], writer: u32, seq: u64) -> Result<Position, Position> {
         let leaf = state.cell.leaf;
         let by_dot = |slot: u32| {
             let entry = self.table.get(slot);
             self.writers.compare(entry.writer, writer).then_with(|| entry.seq.cmp(&seq))
         };
-        // Not compared if both are empty: `memcmp` is slow with the addresses of empty slices.
+        // Compare elements only for sets. Other types have empty elements, and `memcmp` is slow on
+        // the dangling pointers of empty slices.
         match leaf.is_set() {
             false => state.entries.search(|slot| by_dot(*slot)),
             true => state.entries.search(|slot| {
@@ -462,7 +484,7 @@ impl Store {
         }
     }
 
-    /// A writer's newest entry in a counter cell.
+    /// Returns the slot of a writer's newest entry in a counter cell.
     fn counter_entry(&self, cell: u32, writer: u32) -> Option<u32> {
         if let Some((held_in, ..)) = self.writers.get(writer).held() {
             return (held_in == cell).then_some(HELD | writer);
@@ -470,7 +492,8 @@ impl Store {
         self.counter_entry_before(cell, writer, u64::MAX)
     }
 
-    /// The same among the entries in the table that are older than this.
+    /// Returns the slot of a writer's newest table entry in a counter cell with a sequence number
+    /// below `seq`.
     fn counter_entry_before(&self, cell: u32, writer: u32, seq: u64) -> Option<u32> {
         let state = &self.cells[cell as usize];
         let behind = self.place(state, &[], writer, seq).unwrap_or_else(|place| place);
@@ -478,7 +501,7 @@ impl Store {
         newest.filter(|slot| self.table.get(*slot).writer == writer)
     }
 
-    /// The index of a cell, which is added if it is new.
+    /// Returns the index of `cell`, adding the cell if it does not exist.
     pub(super) fn cell(&mut self, cell: &Cell) -> u32 {
         match self.find(cell) {
             Some(CellRef(index)) => index,
@@ -486,7 +509,7 @@ impl Store {
         }
     }
 
-    /// Adds an absent cell, and gives its index.
+    /// Adds a cell that is not in the store yet, and returns its index.
     pub(super) fn add_cell(&mut self, cell: &Cell) -> u32 {
         self.text_bytes += cell.text_bytes();
         if cell.has_value() && !self.has_other_cells(cell) {
@@ -509,7 +532,7 @@ impl Store {
         index
     }
 
-    /// Checks all invariants by brute force, for tests.
+    /// Asserts all invariants of the store with a full scan. Intended for tests.
     pub fn assert_sound(&self) {
         let mut slots = 0;
         let mut root = Digest::default();
@@ -520,27 +543,27 @@ impl Store {
                 assert_eq!(
                     (entry.writer, entry.seq),
                     (index, live.seq()),
-                    "an entry is where its writer's order has it"
+                    "the writer's index points to the right entry"
                 );
                 slots += 1;
             }
             root.add(writer.digest());
         }
-        assert_eq!(root, self.root, "the root is the sum of the writers' digests");
-        assert_eq!(slots, self.entry_count(), "every entry is in its writer's order");
+        assert_eq!(root, self.root, "the state digest is the sum of the writers' digests");
+        assert_eq!(slots, self.entry_count(), "every entry is in its writer's index");
         let mut in_cells = 0;
         for (cell, index) in &self.cell_index {
             let state = &self.cells[*index as usize];
-            assert_eq!(*cell, state.cell, "the index of cells leads to the cell");
+            assert_eq!(*cell, state.cell, "the cell index points to the right cell");
             let entries = || self.entries(CellRef(*index)).map(|entry| self.entry(entry.0));
-            assert!(entries().next().is_some(), "a cell without entries is forgotten");
+            assert!(entries().next().is_some(), "empty cells are removed");
             assert_eq!(entries().count(), self.entry_count_of(CellRef(*index)), "a cell's entries are counted");
             in_cells += entries().count();
             let order = |slot| {
                 let entry = self.entry(slot);
                 (cell.leaf.element(entry.payload).to_vec(), self.writers.get(entry.writer).id(), entry.seq)
             };
-            assert!(state.entries.iter().map(order).is_sorted_by(|a, b| a < b), "a cell's order holds");
+            assert!(state.entries.iter().map(order).is_sorted_by(|a, b| a < b), "a cell's index is sorted");
             let mut newest = BTreeMap::new();
             for entry in entries() {
                 if cell.leaf.is_counter() {
@@ -548,7 +571,11 @@ impl Store {
                 }
             }
             if cell.leaf.is_counter() {
-                assert_eq!(entries().count() - newest.len(), state.outdated, "entries that do not count are counted");
+                assert_eq!(
+                    entries().count() - newest.len(),
+                    state.outdated,
+                    "the count of superseded entries is correct"
+                );
             }
             assert_eq!(
                 newest.values().sum::<i128>(),
@@ -556,7 +583,7 @@ impl Store {
                 "a counter's total is the sum of the newest entries"
             );
         }
-        assert_eq!(in_cells, self.entry_count(), "every entry is in its cell's order");
+        assert_eq!(in_cells, self.entry_count(), "every entry is in its cell's index");
         self.assert_deadlines();
         self.assert_records();
         let keys: BTreeSet<_> =
@@ -565,12 +592,14 @@ impl Store {
     }
 }
 
-/// An entry of the table is in all indexes.
+/// Panics because a live entry is not in its cell's index, which violates an invariant of the
+/// store.
 pub(super) fn missing<T>() -> T {
-    panic!("a live entry is missing in its cell's order")
+    panic!("a live entry is missing from its cell's index")
 }
 
-/// Compares like slices, but without a call if the first bytes differ, as they mostly do.
+/// Compares two byte strings lexicographically. Avoids calling `memcmp` in the common case that the
+/// first 8 bytes differ.
 fn compare(one: &[u8], other: &[u8]) -> Ordering {
     match (one.first_chunk(), other.first_chunk()) {
         (Some(first), Some(second)) if first != second => u64::from_be_bytes(*first).cmp(&u64::from_be_bytes(*second)),

@@ -1,7 +1,9 @@
-//! The sums of folded writers in counters.
+//! Sums that replace the counter totals of dead writers during folding (garbage collection).
 //!
-//! A sum counts only while its anchor has a total in the counter. So a concurrent deletion, which removes that total, removes the sum
-//! too. And of two concurrent sums the wider one wins, since it covers the anchor of the other.
+//! Each sum has an *anchor*, the newest of the old writers, whose own total stays in the counter.
+//! The sum counts only while that total exists, so a concurrent deletion, which removes the
+//! anchor's total, also cancels the sum. Of two concurrent sums the wider one wins, since it
+//! replaces the other's anchor.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,14 +13,16 @@ use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
 use crate::values::payload::fold::{Fold, Sum};
 
-/// Invariant between joins: no counter has a total that one of its sums in force covers.
+/// Local state for removing counter totals that a folded sum already includes.
+///
+/// Invariant between joins: no counter has a total that one of its effective sums covers.
 #[derive(Debug, Default)]
 pub(super) struct Sums {
-    /// The greatest rank of an anchor so far; 0: there was none.
+    /// The greatest rank of any sum's anchor writer so far, or 0 if there has been no sum.
     newest: Rank,
-    /// Totals of writers below this rank may be summed elsewhere at any moment.
+    /// Another replica may fold the totals of writers below this rank into a sum at any moment.
     imminent: Rank,
-    /// Counters that the present join may have given such a total.
+    /// Counters in which the current join may have left a total that a sum already includes.
     to_check: BTreeSet<Cell>,
 }
 
@@ -40,7 +44,8 @@ impl Sums {
 }
 
 impl Store {
-    /// Notes an entry of folding that comes or goes.
+    /// Records that a folding entry was inserted or removed, so that the affected counter or the
+    /// folding state is checked again.
     pub(super) fn note_fold(&mut self, cell: u32, payload: &[u8]) {
         if let Ok(Fold::Sum(sum)) = Fold::parse(payload) {
             self.sums.newest = self.sums.newest.max(sum.anchor.rank());
@@ -50,17 +55,19 @@ impl Store {
         }
     }
 
-    /// Notes that totals of writers below this rank may be summed elsewhere at any moment.
+    /// Records that another replica may fold the totals of writers below rank `until` into a sum at
+    /// any moment.
     pub fn expect_sums(&mut self, until: Rank) {
         self.sums.imminent = until;
     }
 
-    /// Whether the totals of this writer are summed, or about to be.
+    /// Returns whether the counter totals of `writer` may have been folded into a sum, or are about
+    /// to be.
     pub fn is_being_summed(&self, writer: WriterId) -> bool {
         self.sums.may_concern(writer) || writer.rank() < self.sums.imminent
     }
 
-    /// All sums of a counter, obsolete ones too.
+    /// Iterates over all folded sums of a counter, including those that no longer count.
     pub fn sums(&self, counter: &Cell) -> impl Iterator<Item = (EntryRef, Sum)> + use<'_> {
         let (leaf, found) = (counter.leaf, (!self.sums.is_unused()).then(|| self.find(&counter.sums())));
         let entries = found.flatten().into_iter().flat_map(|found| self.entries(found));
@@ -70,7 +77,8 @@ impl Store {
         })
     }
 
-    /// The sums that count: the widest for each anchor that has its total.
+    /// Returns the sums that contribute to a counter: the widest sum of each anchor writer whose
+    /// total is still present.
     pub fn sums_in_force(&self, counter: &Cell) -> Vec<Sum> {
         let mut sums: Vec<Sum> = self.sums(counter).map(|(_, sum)| sum).collect();
         sums.retain(|sum| self.has_total(counter, sum.anchor));
@@ -83,7 +91,8 @@ impl Store {
         self.find(counter).is_some_and(|found| self.entry_of_writer(found, writer).is_some())
     }
 
-    /// Removes totals that would count twice: they are late, or their removal is. Gives how many.
+    /// Removes the totals that a folded sum already includes, and returns how many. They would
+    /// count twice, and occur if a total arrives after the sum or its removal is delayed.
     pub(super) fn drop_summed_totals(&mut self) -> usize {
         let mut summed = Vec::new();
         while let Some(counter) = self.sums.to_check.pop_first() {
@@ -95,7 +104,8 @@ impl Store {
         self.drop_folded(&summed)
     }
 
-    /// Up to so many counters with totals of several writers below a rank, each with these writers, oldest first.
+    /// Returns up to `limit` counters that have totals from several writers below rank `until`.
+    /// Each counter comes with those writers, oldest first.
     pub fn counters_to_sum(&self, until: Rank, most: usize) -> Vec<(Cell, Vec<WriterId>)> {
         let totals = || {
             let writers = self.writers.iter().filter(|(_, writer)| writer.id().rank() < until);
@@ -116,7 +126,8 @@ impl Store {
         counters.into_iter().map(|(index, all)| (cell(index), all.into_iter().map(|(_, it)| it).collect())).collect()
     }
 
-    /// Sums, baselines and repeats for totals that are gone, of writers below a rank.
+    /// Returns the dots of the sums, baselines and repeats that refer to a removed total of a
+    /// writer below rank `until`.
     pub fn leftovers(&self, until: Rank) -> impl Iterator<Item = Dot> + '_ {
         let cells = self.cells_from(&Cell::of_key("", DataType::ALL[0]));
         let beside =

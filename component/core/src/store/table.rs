@@ -1,9 +1,10 @@
-//! The table of live entries. All indexes refer to its slots.
+//! The table of live entries: a slab with a free list. All indexes refer to entries by their slot
+//! in this table.
 
 use crate::structures::pages::Pages;
 use crate::values::payload::Payload;
 
-/// The entry of a dot. 40 bytes.
+/// A live entry, which takes 40 bytes. `writer` and `cell` are indices into the store's lists.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Entry {
     pub payload: Payload,
@@ -12,7 +13,7 @@ pub(super) struct Entry {
     pub seq: u64,
 }
 
-/// An entry of the table, or one stored with its writer.
+/// A borrowed entry, which is stored either in the table or inline in its writer's record.
 #[derive(Clone, Copy)]
 pub(super) struct EntryView<'s> {
     pub payload: &'s [u8],
@@ -55,12 +56,12 @@ impl Table {
         self.slots.get_mut(slot)
     }
 
-    /// Also gives the contents of free slots.
+    /// Iterates over all slots, including the placeholder entries in free slots.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Entry> + '_ {
         self.slots.iter_mut()
     }
 
-    /// Bytes on the heap, payloads not counted.
+    /// Returns the heap bytes used by the table, excluding heap-allocated payloads.
     pub fn heap_bytes(&self) -> usize {
         self.slots.heap_bytes() + self.free.capacity() * size_of::<u32>()
     }

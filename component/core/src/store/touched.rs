@@ -1,4 +1,5 @@
-//! Which keys have changed, noted while somebody wants to know.
+//! Change tracking for watches, views and triggers. Changes to keys are recorded only while one of
+//! these needs them.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -7,42 +8,45 @@ use super::Store;
 use super::records::holds_records;
 use crate::values::cell::{Cell, DataType};
 
-/// The most names that are noted; beyond that any key may have changed.
+/// Maximum number of changed key names to record. Beyond this, all keys are reported as changed.
 const NAMES_MAX: usize = 10_000;
 
-/// Nothing is noted unless somebody asked for it, so that it costs nobody else.
+/// The names of the changed keys, or `None` while tracking is disabled, so that writes pay nothing
+/// for it.
 #[derive(Default)]
 pub(super) struct Touched(Option<Names>);
 
-/// Names of keys.
+/// The set of keys that may have changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Names {
-    /// These.
+    /// Only the keys with these names have changed.
     Some(BTreeSet<Rc<str>>),
-    /// There may be more than can be named.
+    /// Any key may have changed, for example because there were too many to record.
     All,
 }
 
-/// The changes that views and triggers have yet to follow.
+/// The changes that views and triggers have not processed yet.
 #[derive(Debug, Default)]
 pub struct Feed {
-    /// Whether changes of keys are wanted. Those of the catalogs always are.
+    /// Whether to record changes to ordinary keys. Changes to the system catalogs are always
+    /// recorded.
     pub has_keys: bool,
-    /// Each once.
+    /// The pending changes, without duplicates.
     pub changes: BTreeSet<Change>,
 }
 
-/// A cell that has gained or lost an entry, or has a deadline that has passed.
+/// A cell that has gained or lost an entry, or whose TTL deadline has passed.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Change {
-    /// It may be gone.
+    /// The changed cell, which may no longer exist in the store.
     pub cell: Rc<Cell>,
-    /// In a set, the element; else empty.
+    /// The changed element if the cell is a set, and empty otherwise.
     pub element: Vec<u8>,
 }
 
 impl Store {
-    /// Notes that a cell has gained or lost an entry. The payload matters only in sets.
+    /// Records that a cell has gained or lost an entry. `payload` is only used to identify the
+    /// element of a set.
     #[inline]
     pub(super) fn touch(&mut self, cell: u32, payload: &[u8]) {
         if self.has_ttls() {
@@ -51,13 +55,14 @@ impl Store {
         self.report_change(cell, payload);
     }
 
-    /// Reports to views, triggers and watches that a key may read differently.
+    /// Reports to views, triggers and watches that the value of a key may have changed.
     #[inline]
     pub(super) fn report_change(&mut self, cell: u32, payload: &[u8]) {
         let changed = &self.cells[cell as usize].cell;
         if changed.leaf == DataType::Catalog || (self.feed.has_keys && !holds_records(changed)) {
             let element = changed.leaf.element(payload);
-            // The target of a deadline starts with the type of the item.
+            // Skip the first byte of an expiry entry's target, which is the item's type and not
+            // part of the element.
             let element = if changed.leaf == DataType::Expiry { &element[1..] } else { element };
             self.feed.changes.insert(Change { cell: Rc::clone(changed), element: element.to_vec() });
         }
@@ -78,17 +83,17 @@ impl Store {
         }
     }
 
-    /// Begins to note which keys change, or ends it.
+    /// Enables or disables tracking of changed keys, and discards the keys recorded so far.
     pub fn note_changes(&mut self, is_wanted: bool) {
         self.touched.0 = is_wanted.then(|| Names::Some(BTreeSet::new()));
     }
 
-    /// Any key may have changed, as when this state takes the place of another.
+    /// Marks all keys as changed, for example when this store replaces another one.
     pub fn note_all_changed(&mut self) {
         self.touched.0 = Some(Names::All);
     }
 
-    /// The keys that changed since this was last asked, or since it has been noted.
+    /// Takes the keys that have changed since the last call, or since tracking was enabled.
     pub fn take_changed(&mut self) -> Names {
         let fresh = Names::Some(BTreeSet::new());
         self.touched.0.as_mut().map_or(fresh.clone(), |names| std::mem::replace(names, fresh))

@@ -1,4 +1,4 @@
-//! What fills the store: by kind of content, and by key.
+//! Reports the memory usage of the store, by kind of content and by key.
 
 use serde::Serialize;
 
@@ -6,38 +6,40 @@ use super::state::{CELL_BYTES, ENTRY_BYTES};
 use super::{CellRef, Store};
 use crate::values::cell::DataType;
 
-/// A key with more entries is large.
+/// Keys with more entries than this count as large.
 const LARGE_ENTRIES: usize = 1_000;
 
-/// The parts of [`Store::bytes`].
+/// A breakdown of [`Store::bytes`] by kind of content, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Usage {
-    /// Keys with their values and TTLs, and the definitions of views and triggers.
+    /// Bytes used by keys with their values and TTLs, and by view and trigger definitions.
     pub data: usize,
-    /// The idempotency keys that client libraries send for their automatic retries.
+    /// Bytes used by the idempotency keys that client libraries generate for automatic retries.
     pub sequenced_keys: usize,
-    /// The idempotency keys that callers have chosen.
+    /// Bytes used by the idempotency keys that applications chose.
     pub caller_keys: usize,
-    /// The causal context.
+    /// Bytes used by the causal context.
     pub writers: usize,
 }
 
 impl Store {
-    /// What fills it.
+    /// Returns the estimated memory usage, broken down by kind of content.
     pub fn usage(&self) -> Usage {
         let (sequenced_keys, caller_keys) = (self.sequenced_key_bytes(), self.caller_key_bytes());
         let writers = self.writer_bytes();
         Usage { data: self.bytes() - sequenced_keys - caller_keys - writers, sequenced_keys, caller_keys, writers }
     }
 
-    /// The memory of a cell with its entries. Takes time in proportion to their number.
+    /// Estimates the memory used by a cell and its entries, in time linear in the number of
+    /// entries.
     pub fn bytes_of_cell(&self, cell: CellRef) -> usize {
         let state = &self.cells[cell.0 as usize];
         let entries = state.entries.iter().map(|slot| ENTRY_BYTES + self.table.get(slot).payload.heap_bytes());
         CELL_BYTES + state.cell.text_bytes() + entries.sum::<usize>()
     }
 
-    /// Whether a key has many entries. Takes bounded time.
+    /// Returns whether a key has more than `LARGE_ENTRIES` entries. Stops counting at that limit,
+    /// so the time is bounded.
     pub fn is_large(&self, name: &str, key_type: DataType) -> bool {
         let mut count = 0;
         self.cells_of_key(name, key_type).any(|(_, found)| {

@@ -1,4 +1,5 @@
-//! The store as reads see it: without the entries whose deadline has passed.
+//! Read access to the store that hides entries whose TTL has expired but which have not been
+//! garbage-collected yet.
 
 use std::collections::BTreeSet;
 
@@ -6,16 +7,18 @@ use super::lifetime::Piece;
 use super::{CellRef, EntryRef, Store};
 use crate::values::cell::{Cell, DataType};
 
-/// How many expired items a count of the keys looks at.
+/// Maximum number of expired items that `visible_key_count` examines.
 const EXAMINED_ITEMS_MAX: usize = 2_000;
 
 impl Store {
-    /// Whether entries of this cell may be hidden. If not, reads skip all checks.
+    /// Returns whether `cell` may contain expired entries. If not, reads can skip the per-entry TTL
+    /// checks.
     fn may_hide(&self, cell: &Cell) -> bool {
         self.has_passed_deadlines() && self.find(&cell.expiry()).is_some()
     }
 
-    /// The cell of a value. For a counter it is any one of its generations.
+    /// Looks up the cell that holds a value. For a counter without a base cell, returns one of its
+    /// generation cells.
     pub fn find_value(&self, cell: &Cell) -> Option<CellRef> {
         let later = || self.has_generations(cell).then(|| self.generations(cell).next()).flatten();
         self.find(cell).or_else(|| later().map(|(_, found)| found))
@@ -25,17 +28,18 @@ impl Store {
         self.generation_count > 0 && cell.leaf.is_counter()
     }
 
-    /// The entries of a cell that have not expired. Not for counters.
+    /// Iterates over the unexpired entries of a cell. Use `visible_count` for counters instead.
     pub fn visible(&self, cell: CellRef) -> impl Iterator<Item = EntryRef> + '_ {
         self.without_expired(cell, self.entries(cell))
     }
 
-    /// The same for one element of a set.
+    /// Iterates over the unexpired entries of a set that hold `element`.
     pub fn visible_of_element<'a>(&'a self, cell: CellRef, element: &'a [u8]) -> impl Iterator<Item = EntryRef> + 'a {
         self.without_expired(cell, self.entries_of_element(cell, element))
     }
 
-    /// The same for the elements of a set from `least` on.
+    /// Iterates over the unexpired entries of a set whose element is greater than or equal to
+    /// `least`.
     pub fn visible_from<'s>(&'s self, cell: CellRef, least: &[u8]) -> impl Iterator<Item = EntryRef> + use<'s> {
         self.without_expired(cell, self.entries_from(cell, least))
     }
@@ -52,7 +56,8 @@ impl Store {
         })
     }
 
-    /// The value of a counter over all its generations; `None` if all of it has expired.
+    /// Returns the value of a counter, summed over its unexpired generations, or `None` if the
+    /// whole counter has expired.
     pub fn visible_count(&self, counter: CellRef) -> Option<i128> {
         let cell = self.cell_at(counter);
         if !self.may_hide(cell) {
@@ -67,7 +72,7 @@ impl Store {
             match piece {
                 Piece::Entry(entry) => drop(writers.insert(self.dot(entry).writer)),
                 Piece::Generation(born) => {
-                    let found = self.find(&base.in_generation(born)).expect("the item has listed it");
+                    let found = self.find(&base.in_generation(born)).expect("the item's generation cell exists");
                     *count.get_or_insert(0) += self.count(found);
                 }
             }
@@ -75,7 +80,7 @@ impl Store {
         if writers.is_empty() { count } else { Some(count.unwrap_or(0) + self.count_of_writers(&base, &writers)) }
     }
 
-    /// Whether a cell has a value that has not expired.
+    /// Returns whether a cell holds a value that has not expired.
     pub fn is_visible(&self, found: CellRef) -> bool {
         let cell = self.cell_at(found);
         match cell.leaf {
@@ -86,13 +91,13 @@ impl Store {
         }
     }
 
-    /// Whether a key exists for reads.
+    /// Returns whether a key holds any value that has not expired.
     pub fn has_visible_key(&self, name: &str, key_type: DataType) -> bool {
         self.cells_of_key(name, key_type).any(|(_, found)| self.is_visible(found))
     }
 
-    /// How many keys exist for reads. To bound its time it examines only the oldest expired items,
-    /// so after a mass expiry the count is too high until they are collected.
+    /// Returns the number of unexpired keys. To bound its running time it examines only the oldest
+    /// expired items, so after a mass expiry the count is too high until they are collected.
     pub fn visible_key_count(&self) -> usize {
         let expired = self.cells_with_passed_deadlines().take(EXAMINED_ITEMS_MAX);
         let keys: BTreeSet<_> = expired.map(|cell| (&*cell.name, cell.key_type)).collect();

@@ -1,4 +1,5 @@
-//! Splitting the state into chunks, newest dots first.
+//! Extracts chunks from the store for deltas, repair and checkpoints. A large state is split into
+//! pieces, newest dots first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,22 +16,23 @@ use crate::wire::chunk::{
     CHUNK_BYTES, Chunk, ChunkEntry, ChunkPart, INTERVAL_BYTES, PART_BYTES, PartsWriter, entry_wire_bytes,
 };
 
-/// A chunk, and the range that it covers.
+/// One piece of a state that was split for transfer: a chunk and the range of dots that it covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {
-    /// The chunk.
+    /// The entries and the causal context within the range.
     pub chunk: Chunk,
-    /// The range.
+    /// The range of dots that the chunk was extracted from.
     pub covers: Range,
 }
 
 impl Store {
-    /// The chunk that covers exactly these dots, as far as they were seen.
+    /// Extracts a chunk that covers exactly the given dots, omitting any that this store has not
+    /// seen.
     pub fn extract(&self, dots: &DotSet) -> Chunk {
         self.chunk(Range::ALL, Some(dots))
     }
 
-    /// The chunk of a range (of these dots in it, if given).
+    /// Extracts a chunk with the dots in `range`, restricted to `only` if that is given.
     pub fn chunk(&self, range: Range, only: Option<&DotSet>) -> Chunk {
         let mut cells = ToldCells::default();
         let mut parts = Vec::new();
@@ -38,7 +40,8 @@ impl Store {
         Chunk { cells: cells.cells, parts }
     }
 
-    /// Appends the same chunk encoded, without building it: with many writers it takes several times its encoded size.
+    /// Encodes the chunk for `range` and `only` directly into `out`. This avoids building a
+    /// `Chunk`, which takes several times its encoded size if there are many writers.
     pub fn write_chunk(&self, range: Range, only: Option<&DotSet>, out: &mut Writer) {
         let mut cells = ToldCells::default();
         let mut parts = PartsWriter::default();
@@ -46,9 +49,11 @@ impl Store {
         parts.end(&cells.cells, out);
     }
 
-    /// Splits the state in a range (these dots in it, if given) into chunks of about `fill_bytes`, from the greatest
-    /// dot down. Only a single large entry makes a chunk longer. The ranges of the pieces leave no gap, so a lost piece
-    /// is exactly a range to request again.
+    /// Splits the state in `range`, restricted to `only` if given, into chunks of about
+    /// `target_bytes`, from the greatest dot down.
+    ///
+    /// A chunk exceeds that size only if it holds a single large entry. The ranges of the pieces
+    /// leave no gaps, so a lost piece can be requested again by its range.
     pub fn walk_down<'a>(
         &'a self,
         range: Range,
@@ -58,7 +63,8 @@ impl Store {
         self.cut_down(range, only, fill_bytes).map(move |covers| Piece { chunk: self.chunk(covers, only), covers })
     }
 
-    /// The ranges of the pieces that [`Self::walk_down`] gives.
+    /// Returns the ranges of the pieces that [`Self::walk_down`] would yield, without building the
+    /// chunks.
     pub fn cut_down<'a>(
         &'a self,
         range: Range,
@@ -76,7 +82,8 @@ impl Store {
         })
     }
 
-    /// The lower end of the first piece, if another follows.
+    /// Returns the lower bound of the topmost piece of `range`, or `None` if the whole range fits
+    /// in one piece.
     fn cut_off(&self, range: Range, only: Option<&DotSet>, fill_bytes: usize) -> Option<Dot> {
         if fill_bytes == usize::MAX {
             return None;
@@ -94,7 +101,8 @@ impl Store {
         }
     }
 
-    /// Gives the parts of the chunk of a range (of these dots in it, if given), writer by writer.
+    /// Calls `part` with the chunk part of each writer that has dots in `range`, restricted to
+    /// `only` if given.
     fn tell(&self, range: Range, only: Option<&DotSet>, cells: &mut ToldCells, mut part: impl FnMut(ChunkPart)) {
         let mut of_writer = |index: u32, wanted: Option<&Intervals>| {
             let writer = self.writers.get(index);
@@ -119,14 +127,16 @@ impl Store {
         }
     }
 
-    /// Ends the present save version, and gives it for the next [`Store::changed_since`].
+    /// Starts a new checkpoint version and returns the previous one, to be passed to a later
+    /// [`Store::changed_since`].
     pub fn end_save_version(&mut self) -> u64 {
         let ended = self.save_version;
-        self.save_version = ended.checked_add(1).expect("a checkpoint a second makes so many in 136 years");
+        self.save_version = ended.checked_add(1).expect("overflow takes 136 years at one checkpoint per second");
         ended.into()
     }
 
-    /// The blocks of dots that changed after a version, each with the range up to the next block that is saved by itself.
+    /// Iterates over the blocks of dots that changed after checkpoint `version`. Each block's
+    /// number comes with its range, which extends to the writer's next separately saved block.
     pub fn changed_since(&self, version: u64) -> impl Iterator<Item = (u64, Range)> + '_ {
         self.writers.iter().flat_map(move |(_, writer)| {
             let changed = writer.changed().into_owned();
@@ -139,7 +149,8 @@ impl Store {
     }
 }
 
-/// The dots seen of a writer in a range (among these, if given), if there are any.
+/// Returns the seen sequence numbers of `writer` within `range`, restricted to `wanted` if given.
+/// Returns `None` if there are none.
 fn known_within(writer: &WriterState, range: Range, wanted: Option<&Intervals>) -> Option<Intervals> {
     let (low, high) = range.span_of(writer.id())?;
     let known = match wanted {
@@ -149,12 +160,12 @@ fn known_within(writer: &WriterState, range: Range, wanted: Option<&Intervals>) 
     (!known.is_empty()).then_some(known)
 }
 
-/// The cells of a chunk that is being built.
+/// Assigns chunk-local numbers to cells while a chunk is being built.
 #[derive(Default)]
 struct ToldCells {
-    /// In the order of their first use.
+    /// The chunk's cells, in order of first use.
     cells: Vec<Cell>,
-    /// Their numbers in the chunk, by their index in the store.
+    /// Maps a cell's index in the store to its number in the chunk.
     numbers: BTreeMap<u32, u32>,
 }
 
@@ -167,22 +178,25 @@ impl ToldCells {
     }
 }
 
-/// A piece that is being filled, from the greatest dot down.
+/// Accumulates the encoded size of a piece, from the greatest dot down, to find where the piece
+/// must end.
 struct Filling<'a> {
     store: &'a Store,
-    /// The cells counted so far.
+    /// The cells whose encoded size is already included in `bytes`.
     cells: BTreeSet<u32>,
     bytes: usize,
     fill_bytes: usize,
 }
 
 impl Filling<'_> {
-    /// Adds the size of the dots of a writer in the range. When the piece is full, gives the lowest dot that it covers.
+    /// Adds the encoded size of a writer's dots in `range`. If the piece becomes full, returns the
+    /// lowest dot that it covers.
     fn fill(&mut self, range: Range, index: u32, wanted: Option<&Intervals>) -> Option<Dot> {
         let writer = self.store.writers.get(index);
         let behind = |seq: u64| Some(Dot { writer: writer.id(), seq: Seq(seq.saturating_add(1)) });
         let spans = known_within(writer, range, wanted)?;
-        // A part without dots is not allowed, so one is begun only if an interval fits as well.
+        // A chunk part without dots is invalid, so start a part only if its first interval fits
+        // too.
         if self.bytes + PART_BYTES + INTERVAL_BYTES > self.fill_bytes && self.bytes > CHUNK_BYTES {
             return behind(range.span_of(writer.id())?.1);
         }

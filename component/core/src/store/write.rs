@@ -1,4 +1,5 @@
-//! Transactions: all writes of a request, or none.
+//! Local transactions, which apply all writes of a request atomically and track the delta to send
+//! to peers.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -14,55 +15,59 @@ use crate::values::payload::request::Skipped;
 use crate::values::payload::{Payload, total};
 use crate::wire::chunk::{CHUNK_BYTES, INTERVAL_BYTES, PART_BYTES, entry_wire_bytes};
 
-/// A cell with more entries is removed in the order of their dots.
+/// When a cell with more entries than this is removed, its entries are sorted by dot first.
 const SORTED_ABOVE: usize = 1_000;
 
-/// A transaction. Its changes are visible through [`Write::store`] at once. Without [`Write::commit`] they are undone.
+/// A transaction on the store. Its changes are immediately visible through [`Write::store`], and
+/// are rolled back if it is dropped without [`Write::commit`].
 pub struct Write<'s> {
     store: &'s mut Store,
     writer: WriterId,
-    /// The writer's index in the store; `None` until its first dot.
+    /// The index of `writer` in the store, or `None` if the writer has not created a dot yet.
     own: Option<u32>,
     next: u64,
     first: u64,
-    /// The changes so far, to be undone.
+    /// The changes made so far, in order, for rollback.
     done: Vec<Done>,
-    /// The dots that its chunk covers: new ones, and those of removed entries.
+    /// The causal context of the transaction's delta: the new dots and the dots of removed entries.
     context: DotSet,
-    /// The cells counted in `wire_bytes`.
+    /// The cells whose encoded size is already included in `wire_bytes`.
     cells: BTreeSet<u32>,
-    /// Upper bound of the encoded chunk.
+    /// Upper bound on the encoded size of the delta, in bytes.
     wire_bytes: usize,
     limit_bytes: usize,
-    /// Removals take away only this, and what the transaction itself wrote. None: whatever is there.
+    /// If set, removals affect only the entries that the client has observed and those written by
+    /// this transaction. If `None`, they affect all entries.
     observed: Option<&'s Observed>,
-    /// What it has done to counters.
+    /// The counters in which this transaction has replaced the writer's total.
     counts: Vec<Count>,
-    /// The items whose value needed no entry, because it or a better one was already there.
+    /// Items for which no entry was written, because an equal or winning value was already present.
     skipped: Vec<Skipped>,
-    /// When the latest of the TTLs that it has replaced was set.
+    /// The timestamp of the most recent TTL that this transaction has replaced.
     replaced_ttl: Option<Stamp>,
-    /// Removals begin a new piece once the chunk is larger than this.
+    /// A removal starts a new piece once the current delta is larger than this many bytes.
     piece_bytes: usize,
-    /// The pieces before the one in `context`.
+    /// The completed pieces of a delta that is split across frames. `context` holds the current
+    /// piece.
     pieces: Vec<WritePiece>,
 }
 
-/// The part of a transaction that travels in one frame.
+/// The part of a transaction's delta that is sent in one frame.
 #[derive(Clone, Debug, Default)]
 pub struct WritePiece {
-    /// The dots that its chunk covers.
+    /// The dots that this piece covers: new dots and the dots of removed entries.
     pub dots: DotSet,
-    /// Upper bound of the encoded chunk.
+    /// Upper bound on the encoded size of this piece, in bytes.
     pub wire_bytes: usize,
 }
 
-/// A counter whose writer has a new total.
+/// Records that a transaction replaced its writer's total in a counter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Count {
-    /// Which counter.
+    /// The cell of the counter.
     pub cell: Cell,
-    /// The total before, and its sequence number; none: it had no entry there.
+    /// The sequence number and amount of the previous total, or `None` if the writer had no total
+    /// in this counter.
     pub former: Option<(u64, i128)>,
 }
 
@@ -71,13 +76,13 @@ enum Done {
     Dropped { dot: Dot, cell: Rc<Cell>, payload: Payload },
 }
 
-/// The store has reached its bound; nothing was written.
+/// The error for a write that would exceed the store's size limit. Nothing was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoreFull;
 
 impl<'s> Write<'s> {
-    /// Starts a transaction of this writer, whose earlier writes must all be in the store. Entries are refused once the
-    /// store takes `limit_bytes` (see [`Store::bytes`]).
+    /// Starts a transaction for `writer`, all of whose earlier writes must be in the store. New
+    /// entries are rejected once the store reaches `limit_bytes` (see [`Store::bytes`]).
     pub fn begin(store: &'s mut Store, writer: WriterId, limit_bytes: usize) -> Self {
         let own = store.writers.find(writer);
         let next = own.map_or(0, |own| store.writers.get(own).tail()) + 1;
@@ -101,18 +106,19 @@ impl<'s> Write<'s> {
         }
     }
 
-    /// Has a large removal cut into pieces of about this size. Commit with [`Self::commit_pieces`].
+    /// Splits the delta of a large removal into pieces of about `piece_bytes`. Commit with
+    /// [`Self::commit_pieces`] to get them.
     pub fn cut_at(&mut self, piece_bytes: usize) {
         self.piece_bytes = piece_bytes;
     }
 
-    /// Whether it has more than one piece.
+    /// Returns whether the delta has been split into more than one piece.
     pub fn is_cut(&self) -> bool {
         !self.pieces.is_empty()
     }
 
-    /// Begins a new piece before this entry is dropped, if the present one is full. A counter's
-    /// total stays with its restart marker and its metadata.
+    /// Starts a new piece before the given entry is removed, if the current piece is full. A
+    /// counter total is never separated from its restart marker or its metadata.
     fn cut_before(&mut self, dot: Dot, cell: &Rc<Cell>) {
         let is_same_total = |done: &Done| matches!(done, Done::Dropped { dot: last, cell: other, .. } if last.writer == dot.writer && other == cell);
         if self.wire_bytes > self.piece_bytes
@@ -125,47 +131,49 @@ impl<'s> Write<'s> {
         }
     }
 
-    /// Notes that an item needs no entry for the value that is written to it.
+    /// Records that a write to an item needed no new entry, because an equal or winning value was
+    /// already present.
     pub fn skip(&mut self, cell: &Cell, element: &[u8]) {
         self.skipped.push(Skipped::new(cell, element));
     }
 
-    /// The items that were skipped so far.
+    /// Returns the items for which this transaction needed no new entry.
     pub fn skipped(&self) -> &[Skipped] {
         &self.skipped
     }
 
-    /// Notes that it replaces a TTL with this stamp.
+    /// Records that this transaction replaces a TTL that was set at `stamp`.
     pub fn note_replaced_ttl(&mut self, stamp: Stamp) {
         self.replaced_ttl = self.replaced_ttl.max(Some(stamp));
     }
 
-    /// The greatest stamp of the TTLs that it has replaced so far.
+    /// Returns the timestamp of the most recent TTL that this transaction has replaced, if any.
     pub fn replaced_ttl(&self) -> Option<Stamp> {
         self.replaced_ttl
     }
 
-    /// The state with the changes so far.
+    /// Returns the store, including this transaction's uncommitted changes.
     pub fn store(&self) -> &Store {
         self.store
     }
 
-    /// The writer of its dots.
+    /// Returns the writer id under which this transaction creates dots.
     pub fn writer(&self) -> WriterId {
         self.writer
     }
 
-    /// The sequence number of its first dot.
+    /// Returns the sequence number of this transaction's first dot.
     pub fn first(&self) -> u64 {
         self.first
     }
 
-    /// An upper bound for the encoded chunk of the transaction, or of its last piece.
+    /// Returns an upper bound on the encoded size of the delta in bytes, or of its last piece if it
+    /// is split.
     pub fn wire_bytes(&self) -> usize {
         self.wire_bytes
     }
 
-    /// Adds an entry with a new dot.
+    /// Adds an entry with a new dot to `cell`. Fails if the store is full.
     pub fn put(&mut self, cell: &Cell, payload: &[u8]) -> Result<(), StoreFull> {
         self.check_room(payload)?;
         let index = self.store.cell(cell);
@@ -175,7 +183,7 @@ impl<'s> Write<'s> {
         Ok(())
     }
 
-    /// Adds an entry with a new dot to a set, in place of those with the same element.
+    /// Adds an entry with a new dot to a set, replacing all existing entries for the same element.
     pub fn replace(&mut self, cell: &Cell, payload: &[u8]) -> Result<(), StoreFull> {
         let Some(found) = self.store.find(cell) else { return self.put(cell, payload) };
         let element = cell.leaf.element(payload);
@@ -185,7 +193,7 @@ impl<'s> Write<'s> {
             observed.into_iter().for_each(|entry| self.drop_entry(entry));
             return self.put(cell, payload);
         }
-        // The element is new, as usual, and belongs where it was searched for.
+        // Common case: the element is new, so insert it at the position that the search found.
         self.check_room(payload)?;
         let (own, dot) = self.next_dot();
         self.store.link_at(place, own, found.0, dot.seq.0, Payload::from(payload));
@@ -193,11 +201,12 @@ impl<'s> Write<'s> {
         Ok(())
     }
 
-    /// Drops an entry and adds another to its cell. The cell is not searched for, nor removed and made anew.
+    /// Replaces `former` with a new entry in the same cell. This is faster than a removal and a
+    /// `put`, because the cell is neither looked up nor recreated.
     pub fn put_in_place_of(&mut self, former: EntryRef, cell: &Cell, payload: &[u8]) -> Result<(), StoreFull> {
         let dot = self.store.dot(former);
         if self.has_made(dot) || self.check_room(payload).is_err() {
-            // What it frees has to be counted.
+            // Take the general path, which accounts for the space that the removal frees.
             self.drop_entry(former);
             return self.put(cell, payload);
         }
@@ -222,7 +231,7 @@ impl<'s> Write<'s> {
         self.done.push(Done::Put(dot));
     }
 
-    /// Drops a live entry.
+    /// Removes a live entry, whether or not the client has observed it.
     pub fn drop_entry(&mut self, entry: EntryRef) {
         let dot = self.store.dot(entry);
         let index = self.store.entry(entry.0).cell;
@@ -231,21 +240,23 @@ impl<'s> Write<'s> {
         let gone = self.store.unlink(entry.0);
         self.speak_of(dot);
         if self.has_made(dot) && !self.is_cut() {
-            // An entry of this transaction will not be in its chunk.
+            // An entry that this transaction both added and removed is not sent, so subtract its
+            // size.
             let is_cell_gone = self.store.find(&cell).is_none() && self.cells.remove(&index);
             self.wire_bytes -= entry_wire_bytes(is_cell_gone.then_some(&*cell), gone.payload.len());
         }
         self.done.push(Done::Dropped { dot, cell, payload: gone.payload });
     }
 
-    /// Drops live entries, of which some may be given twice.
+    /// Removes the given live entries. Duplicates are allowed.
     pub fn drop_entries(&mut self, entries: impl IntoIterator<Item = EntryRef>) {
-        // Dropping an entry can move another entry of its writer to a different slot.
+        // Convert the handles to dots first, because removing an entry can move another entry of
+        // the same writer to a different slot.
         let dots: BTreeSet<Dot> = entries.into_iter().map(|entry| self.store.dot(entry)).collect();
         dots.into_iter().for_each(|dot| self.drop_dot(dot));
     }
 
-    /// Drops the entry with this dot, if it is live.
+    /// Removes the entry with this dot, if it is live.
     pub fn drop_dot(&mut self, Dot { writer, seq }: Dot) {
         let entry = self.store.entries_within(writer, seq.0, seq.0).next();
         if let Some(entry) = entry {
@@ -254,30 +265,33 @@ impl<'s> Write<'s> {
         }
     }
 
-    /// Lets it write into a full store.
+    /// Disables the size limit, so that this transaction can write to a full store.
     pub fn lift_limit(&mut self) {
         self.limit_bytes = usize::MAX;
     }
 
-    /// Has removals spare what these do not cover, but for what the transaction itself writes.
+    /// Restricts removals to the entries covered by `observed` and those written by this
+    /// transaction.
     pub fn observing(mut self, observed: Option<&'s Observed>) -> Self {
         self.observed = observed;
         self
     }
 
-    /// What removals may take away; none: whatever is there.
+    /// Returns the client's observed context that restricts removals, or `None` if they are
+    /// unrestricted.
     pub fn observed(&self) -> Option<&'s Observed> {
         self.observed
     }
 
-    /// Drops a live entry, if it was observed.
+    /// Removes a live entry, unless the client has not observed it.
     fn remove_entry(&mut self, entry: EntryRef) {
         if self.may_remove(entry) {
             self.drop_entry(entry);
         }
     }
 
-    /// Whether a removal has observed this entry, or the transaction itself has made it.
+    /// Returns whether a removal may affect `entry`: the client has observed it, this transaction
+    /// wrote it, or removals are unrestricted.
     pub fn may_remove(&self, entry: EntryRef) -> bool {
         let dot = self.store.dot(entry);
         self.has_made(dot) || self.observed.is_none_or(|observed| observed.covers(dot))
@@ -287,10 +301,11 @@ impl<'s> Write<'s> {
         dot.writer == self.writer && dot.seq.0 >= self.first
     }
 
-    /// Drops a writer's total in a counter, with its restart marker.
+    /// Removes all entries of `writer` from a counter: its total and any restart marker.
     pub fn drop_total(&mut self, cell: &Cell, writer: WriterId) {
         while let Some(entry) = self.store.find(cell).and_then(|found| self.store.entry_of_writer(found, writer)) {
-            // Nobody can have read a total that began in this transaction.
+            // A total that this transaction started from zero cannot have been read, so its removal
+            // needs no restart marker later.
             let continues = |count: &Count| count.former.is_some() && count.cell == *cell;
             if !self.has_made(self.store.dot(entry)) || self.counts.iter().any(continues) {
                 self.store.note_removal(entry);
@@ -299,7 +314,7 @@ impl<'s> Write<'s> {
         }
     }
 
-    /// Drops the observed ones among the live entries of a set's cell with this element.
+    /// Removes the entries for `element` from a set, except those that the client has not observed.
     pub fn remove_element(&mut self, cell: &Cell, element: &[u8]) {
         let store = &*self.store;
         let found = store.find(cell).into_iter();
@@ -307,36 +322,39 @@ impl<'s> Write<'s> {
         entries.into_iter().for_each(|entry| self.remove_entry(entry));
     }
 
-    /// Notes that the writer's total in a counter is replaced, which had this amount.
+    /// Records that this writer's total in a counter is being replaced. `former` is the previous
+    /// entry and its amount, if any.
     pub fn note_count(&mut self, cell: &Cell, former: Option<(EntryRef, i128)>) {
         let former = former.map(|(entry, amount)| (self.store.dot(entry).seq.0, amount));
-        // One of this transaction is seen by nobody.
+        // Skip a previous total written by this transaction, since no other replica will ever see
+        // it.
         if former.is_none_or(|(seq, _)| seq < self.first) {
             if self.counts.is_empty() {
-                // Most writes have one, and the outbox keeps it until the broker confirms.
+                // Avoid spare capacity: most writes update one counter, and the outbox keeps this
+                // vector until the broker confirms.
                 self.counts.reserve_exact(1);
             }
             self.counts.push(Count { cell: cell.clone(), former });
         }
     }
 
-    /// What it has done to counters so far.
+    /// Returns the counter totals that this transaction has replaced so far.
     pub fn counts(&self) -> &[Count] {
         &self.counts
     }
 
-    /// The same, at its end.
+    /// Takes the list of counter totals that this transaction has replaced.
     pub fn take_counts(&mut self) -> Vec<Count> {
         std::mem::take(&mut self.counts)
     }
 
-    /// How many changes there are so far.
+    /// Returns the number of insertions and removals so far.
     pub fn changes(&self) -> usize {
         self.done.len()
     }
 
-    /// The values that it has dropped and not made itself, each with its cell and element. Totals
-    /// of counters do not count.
+    /// Iterates over the pre-existing values that this transaction has removed, each as dot, cell
+    /// and set element. Counter totals are excluded.
     pub fn dropped_values(&self) -> impl Iterator<Item = (Dot, &Cell, &[u8])> {
         self.done.iter().filter_map(|done| match done {
             Done::Dropped { dot, cell, payload } if !self.has_made(*dot) && !cell.leaf.is_counter() => {
@@ -347,42 +365,46 @@ impl<'s> Write<'s> {
         })
     }
 
-    /// How many dots it has made.
+    /// Returns the number of dots that this transaction has created.
     pub fn made(&self) -> u64 {
         self.next - self.first
     }
 
-    /// Drops all live entries of a cell.
+    /// Removes all live entries of a cell, whether or not the client has observed them.
     pub fn drop_cell(&mut self, cell: &Cell) {
         self.entries_of(cell).into_iter().for_each(|entry| self.drop_entry(entry));
     }
 
-    /// Drops the observed ones among the live entries of a cell.
+    /// Removes the live entries of a cell, except those that the client has not observed.
     pub fn remove_cell(&mut self, cell: &Cell) {
         let mut entries = self.entries_of(cell);
         if entries.len() > SORTED_ABOVE {
-            // In this order the dots form few intervals, and each is appended to the context.
+            // In dot order, each removal is a cheap append to the delta's context and usually
+            // extends its last interval.
             entries.sort_unstable_by_key(|entry| self.store.dot(*entry));
             self.done.reserve_exact(entries.len() + 1);
         }
         entries.into_iter().for_each(|entry| self.remove_entry(entry));
     }
 
-    /// The live entries of a cell. The last ones of an index are the cheapest to remove, so they come first.
+    /// Returns the live entries of a cell in reverse index order, since removing from the end of
+    /// the index is cheapest.
     fn entries_of(&self, cell: &Cell) -> Vec<EntryRef> {
         let found = self.store.find(cell).into_iter();
         found.flat_map(|found| self.store.entries(found).rev()).collect()
     }
 
-    /// Commits, and gives the dots that the chunk of the transaction covers; none if nothing was changed. A transaction
-    /// that only removed entries takes a dot as well, so that gaps show missing removals too.
+    /// Commits the transaction and returns the dots that its delta covers, which are empty if
+    /// nothing changed. A transaction that only removes entries also takes a dot, so that a lost
+    /// removal shows as a gap at the receiver.
     pub fn commit(self) -> DotSet {
         let (earlier, mut last) = self.commit_pieces();
         earlier.iter().for_each(|piece| last.dots.extend(&piece.dots));
         last.dots
     }
 
-    /// The same, with the earlier pieces apart from the last. Each piece takes a dot.
+    /// Commits the transaction and returns the pieces of its delta: all but the last, and the last.
+    /// Each piece takes a new dot.
     pub fn commit_pieces(mut self) -> (Vec<WritePiece>, WritePiece) {
         if self.context.is_empty() {
             return (Vec::new(), WritePiece::default());
@@ -400,7 +422,9 @@ impl<'s> Write<'s> {
         let own = self.own();
         let made = Intervals::span(self.first, self.next - 1);
         self.store.see(own, &made);
-        // Nothing is to be undone any more. Backwards, since the newest total of a writer is dropped first, and is the one to keep.
+        // Discard the undo log, but remember other writers' deleted counter totals. Iterate in
+        // reverse so that each writer's newest total, which was removed first, is the one
+        // remembered.
         for done in self.done.drain(..).rev() {
             if let Done::Dropped { dot, cell, payload } = done
                 && cell.leaf.is_counter()
@@ -426,12 +450,13 @@ impl<'s> Write<'s> {
         (self.own(), dot)
     }
 
-    /// The index of the writer, which is added if it is new.
+    /// Returns the store index of this transaction's writer, adding the writer if it is new.
     fn own(&mut self) -> u32 {
         *self.own.get_or_insert_with(|| self.store.writers.find_or_insert(self.writer))
     }
 
-    /// Adds a dot to the chunk. Consecutive dots are one interval and take no further room.
+    /// Adds a dot to the delta's causal context and updates the size estimate. A dot that extends
+    /// an interval takes no extra space.
     pub fn speak_of(&mut self, dot: Dot) {
         let intervals = |context: &DotSet| context.of(dot.writer).map(|own| own.interval_count());
         let before = intervals(&self.context);

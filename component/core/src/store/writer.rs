@@ -1,4 +1,5 @@
-//! The state of one writer: the dots seen, the live ones, and its digest.
+//! Per-writer state: the dots seen, the live entries and the writer's digest. Large clusters have
+//! many writers, so the common cases are stored without a heap allocation.
 
 use std::borrow::Cow;
 
@@ -11,39 +12,42 @@ use crate::ids::intervals::Intervals;
 use crate::structures::blocks::{self, Blocks, Position};
 use crate::structures::codec;
 
-/// How many consecutive dots of a writer are saved together in a checkpoint.
+/// Number of consecutive dots of a writer that a checkpoint saves as one block.
 pub const SAVE_BLOCK: u64 = 4096;
 
-/// 32 bytes in the component, and heap memory if it is more than [`State::Plain`].
+/// The state of one writer. It takes 32 bytes in the component, and allocates only if it fits
+/// neither [`State::Plain`] nor the inline form.
 pub(super) struct Writer {
     pub(super) id: WriterId,
     pub(super) state: State,
 }
 
 pub(super) enum State {
-    /// Most writers in a large cluster: all dots up to the newest were seen, at most that one is live, and they are
-    /// saved as one block.
+    /// The compact form for most writers in a large cluster. All dots up to `newest` have been
+    /// seen, only the newest can be live, and all lie in the first checkpoint block.
     Plain {
-        /// The newest dot; 0: none was seen.
+        /// The greatest sequence number seen, or 0 if there is none.
         newest: u32,
-        /// The slot of the newest dot's entry, or [`NO_SLOT`].
+        /// The table slot of the newest dot's entry, or [`NO_SLOT`] if that entry was removed.
         slot: u32,
-        /// The save version of the last change; 0: none.
+        /// The checkpoint version in which this writer last changed, or 0 if it never did.
         changed: u32,
     },
-    /// The same, with the newest entry, a short count, stored here and not in the table.
+    /// Like `Plain`, but the newest entry is a small counter total that is stored inline instead of
+    /// in the table.
     Count {
-        /// The newest dot, and the length of the payload in the four highest bits.
+        /// The greatest sequence number seen in the low 12 bits, and the payload length in the high
+        /// 4 bits.
         newest: u16,
         payload: [u8; HELD_BYTES_MAX],
         cell: u32,
-        /// As of `Plain`.
+        /// The checkpoint version in which this writer last changed.
         changed: u32,
     },
     Full(Box<Full>),
 }
 
-/// The longest payload stored with a writer: that of a `gcounter` of 32 bits.
+/// Maximum length of an inline payload, which is enough for a 32-bit `gcounter` total.
 pub(super) const HELD_BYTES_MAX: usize = codec::SHORT_FORM_BYTES;
 pub(super) const NEWEST_BITS: u32 = 12;
 const _: () = assert!(SAVE_BLOCK <= 1 << NEWEST_BITS && HELD_BYTES_MAX < 1 << (u16::BITS - NEWEST_BITS));
@@ -51,20 +55,22 @@ const _: () = assert!(SAVE_BLOCK <= 1 << NEWEST_BITS && HELD_BYTES_MAX < 1 << (u
 pub(super) const NO_SLOT: u32 = u32::MAX;
 
 pub(super) struct Full {
-    /// The dots seen. Every live entry's dot is among them, except while a write is not yet committed.
+    /// The sequence numbers seen. They include those of all live entries, except during an
+    /// uncommitted transaction.
     seen: Intervals,
     live: Blocks<Live>,
     /// Sum of the digests of the live dots.
     live_digest: Digest,
-    /// What this writer contributes to the root.
+    /// This writer's contribution to the state digest.
     digest: Digest,
     changed: Changed,
-    /// Whether `Writers::full_count` includes it.
+    /// Whether this writer is included in `Writers::full_count`.
     is_counted: bool,
 }
 
-/// Blocks of dots, ascending, and the save version in which each last changed. A block that is absent never changed by
-/// itself; its dots are saved with the nearest block before it.
+/// Pairs of a block number and the checkpoint version in which that block of dots last changed,
+/// sorted by block. The dots of an unlisted block are saved with the nearest listed block before
+/// it.
 pub(super) type Changed = SmallVec<[(u64, u32); 1]>;
 
 impl Writer {
@@ -72,7 +78,7 @@ impl Writer {
         Self { id, state: State::Plain { newest: 0, slot: NO_SLOT, changed: 0 } }
     }
 
-    /// Takes the state, and leaves that of an unused writer.
+    /// Moves the writer out, leaving an unused placeholder behind.
     pub fn take(&mut self) -> Self {
         std::mem::replace(self, Self::new(WriterId(0)))
     }
@@ -96,7 +102,7 @@ impl Writer {
         }
     }
 
-    /// The greatest dot seen; 0: none was.
+    /// Returns the greatest sequence number seen, or 0 if there is none.
     pub fn tail(&self) -> u64 {
         match &self.state {
             State::Plain { newest, .. } => (*newest).into(),
@@ -109,7 +115,7 @@ impl Writer {
         self.live_within(0, u64::MAX)
     }
 
-    /// Those from one sequence number to another, both included.
+    /// Iterates over the live entries with sequence numbers in `low..=high`.
     pub fn live_within(&self, low: u64, high: u64) -> LiveIter<'_> {
         match &self.state {
             State::Plain { .. } | State::Count { .. } => {
@@ -137,13 +143,13 @@ impl Writer {
         }
     }
 
-    /// Whether none of its dots was seen.
+    /// Returns whether this writer has neither seen dots nor live entries.
     pub fn is_unused(&self) -> bool {
         matches!(self.state, State::Plain { newest: 0, slot: NO_SLOT, .. })
             || matches!(&self.state, State::Full(full) if full.seen.is_empty() && full.live.is_empty())
     }
 
-    /// What the writer contributes to the root, as of the last [`Self::refresh`].
+    /// Returns this writer's contribution to the state digest, as of the last [`Self::refresh`].
     pub fn digest(&self) -> Digest {
         match &self.state {
             State::Plain { .. } | State::Count { .. } => {
@@ -154,7 +160,7 @@ impl Writer {
         }
     }
 
-    /// When each block of dots changed.
+    /// Returns the checkpoint version in which each block of this writer's dots last changed.
     pub fn changed(&self) -> Cow<'_, Changed> {
         match &self.state {
             State::Plain { changed: 0, .. } => Cow::Owned(Changed::new()),
@@ -163,7 +169,7 @@ impl Writer {
         }
     }
 
-    /// Adds a live entry. The digest is outdated until [`Self::refresh`].
+    /// Adds a live entry. The writer's digest is stale until [`Self::refresh`].
     pub fn insert_live(&mut self, live: Live, version: u32) {
         let id = self.id;
         let full = self.full();
@@ -173,19 +179,21 @@ impl Writer {
         full.touch(live.seq(), version);
     }
 
-    /// Removes a live entry, which must exist. The digest is outdated until [`Self::refresh`].
+    /// Removes a live entry, which must exist. The writer's digest is stale until
+    /// [`Self::refresh`].
     pub fn remove_live(&mut self, seq: u64, version: u32) -> Live {
         let id = self.id;
         let full = self.full();
         let place = full.place(seq);
         let removed = full.live.remove_at(place);
-        assert_eq!(removed.seq(), seq, "a live entry is missing in its writer's order");
+        assert_eq!(removed.seq(), seq, "a live entry is missing from its writer's index");
         full.live_digest.subtract(Digest::of(id, seq));
         full.touch(seq, version);
         removed
     }
 
-    /// Adds dots to the context. Gives how many were new. The digest is outdated until [`Self::refresh`].
+    /// Adds dots to the causal context and returns how many were new. The writer's digest is stale
+    /// until [`Self::refresh`].
     pub fn see(&mut self, dots: &Intervals, version: u32) -> u64 {
         let full = self.full();
         let before = full.seen.len();
@@ -197,8 +205,9 @@ impl Writer {
         new
     }
 
-    /// Moves a live entry to a new greatest sequence number, and adds these few dots, among them that one, to the
-    /// context. Gives how many were new. The digest is outdated until [`Self::refresh`].
+    /// Changes the sequence number of a live entry to `seq`, the new maximum, and marks `dots` as
+    /// seen. `dots` must be a short list that includes `seq`. Returns how many dots were new. The
+    /// writer's digest is stale until [`Self::refresh`].
     pub fn move_live(&mut self, old: Live, seq: u64, dots: &[(u64, u64)], version: u32) -> u64 {
         self.remove_live(old.seq(), version);
         self.insert_live(old.at(seq), version);
@@ -212,7 +221,9 @@ impl Writer {
         full.seen.len() - before
     }
 
-    /// Updates the digest, and the representation. `full_count`: as in [`super::writers::Writers`].
+    /// Recomputes the digest and switches to the compact representation if possible. Keeps
+    /// `full_count`, the number of heap-allocated writers in [`super::writers::Writers`], up to
+    /// date.
     pub fn refresh(&mut self, full_count: &mut usize) {
         if let State::Full(full) = &mut self.state {
             full.digest = digest(self.id, full.live_digest, full.seen.iter());
@@ -229,7 +240,8 @@ impl Writer {
         }
     }
 
-    /// The general representation. An entry stored with the writer must have been released.
+    /// Switches to the general, heap-allocated representation and returns it. An inline entry must
+    /// have been moved to the table first.
     fn full(&mut self) -> &mut Full {
         if let State::Plain { .. } = self.state {
             let plain = self.plain_live();
@@ -246,8 +258,8 @@ impl Writer {
         }
         match &mut self.state {
             State::Full(full) => full,
-            State::Plain { .. } => unreachable!("it was made full"),
-            State::Count { .. } => unreachable!("what it held was released"),
+            State::Plain { .. } => unreachable!("the writer was converted above"),
+            State::Count { .. } => unreachable!("the inline entry was moved to the table"),
         }
     }
 
@@ -262,10 +274,11 @@ impl Writer {
         matches!(self.state, State::Full(_))
     }
 
-    /// Checks the invariants by brute force.
+    /// Asserts this writer's invariants by recomputing its digests and checking the order of its
+    /// indexes.
     pub fn assert_sound(&self) {
-        assert!(self.live().map(Live::seq).is_sorted_by(|a, b| a < b), "live entries stand in order");
-        assert!(self.changed().is_sorted_by(|a, b| a.0 < b.0), "blocks to be saved ascend");
+        assert!(self.live().map(Live::seq).is_sorted_by(|a, b| a < b), "live entries are sorted");
+        assert!(self.changed().is_sorted_by(|a, b| a.0 < b.0), "changed blocks are sorted");
         let mut live_digest = Digest::default();
         for live in self.live() {
             assert!(self.has_seen(live.seq()), "every live dot was seen");
@@ -273,23 +286,24 @@ impl Writer {
         }
         assert_eq!(digest(self.id, live_digest, self.seen().iter()), self.digest(), "a writer's digest is up to date");
         if let State::Full(full) = &self.state {
-            assert_eq!(live_digest, full.live_digest, "the digest of the live dots follows them");
-            assert!(full.as_plain().is_none(), "a plain writer takes no heap");
+            assert_eq!(live_digest, full.live_digest, "the digest of the live dots is up to date");
+            assert!(full.as_plain().is_none(), "a writer that fits the compact form uses it");
         }
     }
 }
 
 impl Full {
-    /// Where a sequence number stands, or would stand.
+    /// Returns the position of `seq` among the live entries, or the position where it would be
+    /// inserted.
     fn place(&self, seq: u64) -> Position {
-        // Nearly always the next write of the writer.
+        // Fast path: `seq` is nearly always the writer's next write, which belongs at the end.
         if self.live.iter().next_back().is_none_or(|last| last.seq() < seq) {
             return self.live.end();
         }
         self.live.search(|live| live.seq().cmp(&seq)).unwrap_or_else(|place| place)
     }
 
-    /// Remembers that the block of this dot has to be saved.
+    /// Marks the block that contains `seq` as changed, so that the next checkpoint saves it.
     fn touch(&mut self, seq: u64, version: u32) {
         let block = seq / SAVE_BLOCK;
         match self.changed.binary_search_by_key(&block, |(block, _)| *block) {
@@ -298,8 +312,8 @@ impl Full {
         }
     }
 
-    /// Remembers that an interval of dots has to be saved: with the block of its first dot, and with the blocks behind
-    /// that are saved by themselves.
+    /// Marks the dots `low..=high` as changed for the next checkpoint. This affects the block that
+    /// contains `low` and any later blocks in the interval that are already listed.
     fn touch_span(&mut self, low: u64, high: u64, version: u32) {
         self.touch(low, version);
         let from = self.changed.partition_point(|(block, _)| *block < low / SAVE_BLOCK);
@@ -307,7 +321,8 @@ impl Full {
         behind.for_each(|(_, at)| *at = version);
     }
 
-    /// The same as [`State::Plain`], if possible.
+    /// Returns the equivalent [`State::Plain`], or `None` if this writer does not fit the compact
+    /// form.
     fn as_plain(&self) -> Option<State> {
         let newest = self.seen.max();
         let is_whole = self.seen.is_empty() || self.seen.covers(1, newest);
@@ -325,7 +340,7 @@ impl Full {
         if !is_whole || newest >= SAVE_BLOCK {
             return None;
         }
-        // The cast holds: a block has less dots.
+        // The cast is lossless because `newest` is below `SAVE_BLOCK`.
         Some(State::Plain { newest: newest as u32, slot: slot?, changed: changed? })
     }
 }
@@ -355,20 +370,21 @@ impl DoubleEndedIterator for LiveIter<'_> {
     }
 }
 
-/// The newest dot, without the length in the upper bits.
+/// Extracts the sequence number from a packed field whose high bits hold the payload length.
 pub(super) fn newest_of(newest: u16) -> u32 {
     (newest & ((1 << NEWEST_BITS) - 1)).into()
 }
 
-/// The part of a writer in the root: each live dot once, and twice the end of each interval seen less the dot before
-/// its start. So growth of an interval changes only its end, and adjacent intervals are the same as one.
+/// Computes a writer's contribution to the state digest: each live dot once, plus twice the
+/// difference between the end of each seen interval and the dot before its start. Extending an
+/// interval thus changes only one term, and adjacent intervals hash like their union.
 fn digest(writer: WriterId, live: Digest, seen: impl Iterator<Item = (u64, u64)>) -> Digest {
     let mut all = seen_digest(writer, seen);
     all.add(live);
     all
 }
 
-/// The part of the context of a writer in the root.
+/// Computes the contribution of a writer's seen dots to the state digest.
 pub(super) fn seen_digest(writer: WriterId, seen: impl Iterator<Item = (u64, u64)>) -> Digest {
     let mut ends = Digest::default();
     seen.for_each(|(low, high)| {

@@ -1,4 +1,4 @@
-//! The writers of a store.
+//! The list of all writers in a store's causal context, with lookup by id.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -7,31 +7,35 @@ use super::writer::Writer;
 use crate::ids::dot::WriterId;
 use crate::structures::pages::Pages;
 
-/// Nearly all are sorted by id, so that a frame or a repair with many writers passes through them sequentially. New
-/// ones are appended, and sorted in when that has become worth the cost.
+/// All writers of a store. Nearly all are sorted by id, so that a frame or repair with many writers
+/// accesses memory sequentially. New writers are appended, and are merged into the sorted part once
+/// that is worth the cost.
 #[derive(Default)]
 pub(super) struct Writers {
     writers: Pages<Writer>,
-    /// How many are sorted, from the first one on.
+    /// Length of the prefix of `writers` that is sorted by id.
     ordered: u32,
-    /// The indices of the appended ones, by id.
+    /// Indices of the writers appended after the sorted prefix, in order of writer id.
     late: Vec<u32>,
-    /// The cost so far of not sorting, in writers that could have been moved in that time.
+    /// The overhead that appended writers have caused since the last sort, in units of the time to
+    /// move one writer.
     detours: usize,
-    /// How many use heap memory, as of their last [`Self::refresh`].
+    /// Number of writers that use the heap-allocated representation, as of their last
+    /// [`Self::refresh`].
     full_count: usize,
 }
 
-/// The position at which to insert a writer that was not found.
+/// The result of a failed search, which records where to insert the writer.
 #[derive(Clone, Copy)]
 pub(super) struct Absent {
-    /// Among the appended ones.
+    /// The insertion position in the index of appended writers.
     place: usize,
-    /// How many there were.
+    /// The number of appended writers at the time of the search.
     late: usize,
 }
 
-/// The cost of an appended writer: when it is added, and each time that all writers are visited.
+/// The overhead of one appended writer, in units of the time to move a writer. It is charged on
+/// insertion and on every scan of all writers.
 const LATE_COST: usize = 8;
 
 impl Writers {
@@ -43,18 +47,19 @@ impl Writers {
         self.search(id).ok()
     }
 
-    /// The index of a writer, or the position for [`Self::insert`].
+    /// Returns the index of the writer, or `Err` with the position to pass to [`Self::insert`].
     pub fn search(&self, id: WriterId) -> Result<u32, Absent> {
-        self.search_all([id].into_iter()).next().expect("it is sought")
+        self.search_all([id].into_iter()).next().expect("one id yields one result")
     }
 
-    /// The same for several ascending ids.
+    /// Searches for several writers, whose ids must be in ascending order.
     pub fn search_all(&self, ids: impl Iterator<Item = WriterId>) -> impl Iterator<Item = Result<u32, Absent>> {
         let mut last = None;
         ids.map(move |id| {
             let (index, place) = match last {
                 None => self.places(id),
-                // With many ids the next is close behind.
+                // Search forward from the previous result, since the next id is usually close to
+                // it.
                 Some((index, place)) => (
                     partition_point_behind(index..self.ordered as usize, |index| self.get(index as u32).id < id),
                     partition_point_behind(place..self.late.len(), |place| self.get(self.late[place]).id < id),
@@ -67,13 +72,13 @@ impl Writers {
         })
     }
 
-    /// The index of a writer, which is added if it is new.
+    /// Returns the index of the writer, inserting it if it is new.
     pub fn find_or_insert(&mut self, id: WriterId) -> u32 {
         self.search(id).unwrap_or_else(|absent| self.insert(id, absent))
     }
 
-    /// Inserts a writer that was not found, and gives its index. Since the search only writers with lesser ids may have
-    /// been inserted or removed.
+    /// Inserts a writer after a failed search, and returns its index. Only writers with smaller ids
+    /// may have been inserted or removed since that search.
     pub fn insert(&mut self, id: WriterId, absent: Absent) -> u32 {
         let index = self.writers.push(Writer::new(id));
         self.late.insert(absent.place + self.late.len() - absent.late, index);
@@ -81,22 +86,26 @@ impl Writers {
         index
     }
 
-    /// Removes the latest writer if it is this one and none of its dots was seen.
+    /// Removes the writer `id` if it was the last to be added and has no seen dots.
     pub fn forget_unused(&mut self, id: WriterId) {
         if self.writers.last().is_some_and(|last| last.id == id && last.is_unused()) {
-            // Never sorted in while it is unused.
+            // An unused writer is never merged into the sorted prefix, so it must be among the
+            // appended writers.
             self.late.remove(self.places(id).1);
             self.writers.pop();
         }
     }
 
-    /// Notes that all writers are about to be visited.
+    /// Accounts for the overhead that appended writers add to an upcoming scan of all writers.
     pub fn expect_walk(&mut self) {
         self.detours += LATE_COST * self.late.len();
     }
 
-    /// Sorts all writers, if that costs no more than the appended ones did. `others`: how many other places hold
-    /// indices of writers. Gives the new indices by the old ones, if there are such places.
+    /// Sorts all writers by id, if that costs no more than the overhead that appended writers have
+    /// caused so far.
+    ///
+    /// `others` is the number of writer indices stored elsewhere. If it is non-zero and the writers
+    /// were sorted, returns the mapping from old to new indices.
     pub fn put_in_order(&mut self, others: usize) -> Option<Vec<u32>> {
         if self.late.is_empty() || self.detours < self.len() + others {
             return None;
@@ -114,7 +123,7 @@ impl Writers {
         });
         let late = std::mem::take(&mut self.late).into_iter();
         let mut late: Vec<Writer> = late.map(|index| self.writers.get_mut(index).take()).collect();
-        // Backwards, since the free places are at the end.
+        // Merge in place from the back, since the free slots are at the end.
         let mut to = self.len() as u32;
         while let Some(last) = late.pop() {
             while self.ordered > 0 && self.get(self.ordered - 1).id > last.id {
@@ -128,7 +137,8 @@ impl Writers {
         indices
     }
 
-    /// Removes all others, and sorts the rest. Gives the new indices by the old ones.
+    /// Keeps only the writers for which `keep` returns true, and sorts them. Returns the mapping
+    /// from old to new indices.
     pub fn retain(&mut self, keep: impl Fn(WriterId) -> bool) -> Vec<u32> {
         let kept: Vec<u32> = self.iter().filter(|(_, writer)| keep(writer.id)).map(|(index, _)| index).collect();
         let mut before = std::mem::take(self);
@@ -149,7 +159,7 @@ impl Writers {
         self.writers.get_mut(index)
     }
 
-    /// The block of memory with this writer, and the index of its first writer.
+    /// Returns the page of writers that contains `index`, and the index of the page's first writer.
     pub fn around_mut(&mut self, index: u32) -> (u32, &mut [Writer]) {
         self.writers.around_mut(index)
     }
@@ -158,12 +168,12 @@ impl Writers {
         if one.max(other) < self.ordered { one.cmp(&other) } else { self.get(one).id.cmp(&self.get(other).id) }
     }
 
-    /// How many use heap memory.
+    /// Returns the number of writers that use the heap-allocated representation.
     pub fn full_count(&self) -> usize {
         self.full_count
     }
 
-    /// Updates the digest and the representation of a writer.
+    /// Recomputes a writer's digest and compacts its representation if possible.
     pub fn refresh(&mut self, index: u32) -> &Writer {
         let writer = self.writers.get_mut(index);
         writer.refresh(&mut self.full_count);
@@ -174,7 +184,7 @@ impl Writers {
         ById { writers: self, ordered: 0..self.ordered, late: &self.late }
     }
 
-    /// Those from one id to another, both included, with their indices, by id.
+    /// Iterates in id order over the writers with ids in `low..=high`, together with their indices.
     pub fn range(&self, low: WriterId, high: WriterId) -> ById<'_> {
         let end = (self.ordered as usize, self.late.len());
         let (from, to) = (self.places(low), high.0.checked_add(1).map_or(end, |next| self.places(WriterId(next))));
@@ -185,14 +195,15 @@ impl Writers {
         }
     }
 
-    /// The writers next to this one by id, before and after it.
+    /// Returns the nearest writer ids below and above `id`.
     pub fn neighbours(&self, id: WriterId) -> [Option<WriterId>; 2] {
         let before = id.0.checked_sub(1).and_then(|last| self.range(WriterId(0), WriterId(last)).next_back());
         let after = id.0.checked_add(1).and_then(|first| self.range(WriterId(first), WriterId(u128::MAX)).next());
         [before, after].map(|found| found.map(|(_, writer)| writer.id))
     }
 
-    /// How many sorted and how many appended writers have lesser ids.
+    /// Returns the number of writers with an id below `id`, separately for the sorted prefix and
+    /// the appended writers.
     fn places(&self, id: WriterId) -> (usize, usize) {
         (self.place_in_order(id), self.late.partition_point(|index| self.get(*index).id < id))
     }
@@ -201,16 +212,16 @@ impl Writers {
         self.writers.partition_point(self.ordered as usize, |writer| writer.id < id)
     }
 
-    /// Checks the invariants by brute force.
+    /// Asserts the invariants of the list and of every writer with a full scan.
     pub fn assert_sound(&self) {
         self.writers.iter().for_each(Writer::assert_sound);
-        assert!(self.iter().map(|(_, writer)| writer.id).is_sorted_by(|a, b| a < b), "writers stand in order");
-        assert_eq!(self.iter().count(), self.len(), "each stands there once");
-        assert!(self.iter().all(|(index, writer)| self.find(writer.id) == Some(index)), "each is found");
+        assert!(self.iter().map(|(_, writer)| writer.id).is_sorted_by(|a, b| a < b), "writers are sorted by id");
+        assert_eq!(self.iter().count(), self.len(), "each writer is listed once");
+        assert!(self.iter().all(|(index, writer)| self.find(writer.id) == Some(index)), "each writer is found");
         assert_eq!(
             self.writers.iter().filter(|writer| writer.is_full()).count(),
             self.full_count,
-            "the full are counted"
+            "full_count is correct"
         );
     }
 
@@ -221,7 +232,8 @@ impl Writers {
     }
 }
 
-/// Like `partition_point`, but quick if the result is close to the start.
+/// Works like `partition_point` but uses exponential search, which is faster if the result is near
+/// the start of the range.
 fn partition_point_behind(numbers: Range<usize>, is_true: impl Fn(usize) -> bool) -> usize {
     let (Range { start: mut from, end }, mut step) = (numbers, 1);
     while from + step <= end && is_true(from + step - 1) {
@@ -236,17 +248,19 @@ fn partition_point_behind(numbers: Range<usize>, is_true: impl Fn(usize) -> bool
     from
 }
 
-/// Writers with their indices, by id.
+/// An iterator over writers and their indices in id order, which merges the sorted prefix with the
+/// appended writers.
 pub(super) struct ById<'a> {
     writers: &'a Writers,
-    /// The sorted ones.
+    /// The remaining indices in the sorted prefix.
     ordered: Range<u32>,
-    /// The appended ones.
+    /// The remaining indices of appended writers.
     late: &'a [u32],
 }
 
 impl<'a> ById<'a> {
-    /// Whether the sorted one comes first.
+    /// Returns whether the writer at index `ordered` has a smaller id than the one at index
+    /// `appended`.
     fn comes_first(&self, ordered: u32, late: u32) -> bool {
         self.writers.get(ordered).id < self.writers.get(late).id
     }
@@ -255,7 +269,8 @@ impl<'a> ById<'a> {
         (index, self.writers.get(index))
     }
 
-    /// Gives them in runs that are contiguous in memory, each with the index of its first.
+    /// Visits the writers in id order as contiguous slices, passing the index of each slice's first
+    /// writer.
     pub fn in_runs(self, mut give: impl FnMut(u32, &'a [Writer])) {
         let Self { writers, ordered, late } = self;
         let latecomers = late.iter().map(|late| (writers.place_in_order(writers.get(*late).id) as u32, Some(*late)));

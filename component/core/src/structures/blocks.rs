@@ -1,16 +1,18 @@
-//! An ordered sequence of small values that costs little more memory than the values themselves.
+//! A sorted sequence of small values with very little memory overhead.
 //!
-//! The store keeps several orders over one table of entries (all slots by dot, the slots of a key, …). Each order is a
-//! sequence of slot numbers, and what orders two slot numbers stands in the table, not in the sequence; so nothing here
-//! compares elements: every search brings its comparison, and the caller inserts where the search sent it.
+//! The store keeps several sorted indexes over one table of entries, for example by dot and by set
+//! element. Each index is a sequence of slot numbers whose sort keys live in the table. This type
+//! therefore never compares elements itself: every search takes a comparison function, and the
+//! caller inserts at the position that the search returned.
 //!
-//! The shape is a B+-tree of two levels: a list of blocks of at most `B` elements. Most sequences are tiny, a few are
-//! huge, hence three forms: to three elements stand in the value itself, to `B` in one growing block, more in the list.
+//! The structure is a two-level B+-tree: a list of blocks with at most `B` elements each. Most
+//! sequences are tiny and a few are huge, so there are three representations. Up to three elements
+//! are stored inline, up to `B` in a single block, and more in a list of blocks.
 //!
-//! Costs, `n` elements: search `log2 n + 2` comparisons; insert and remove move at most `B` elements, and once in about
-//! `B / 2` times also the list of `n / B` block headers. Memory follows the content both ways: a block has room for a
-//! quarter more than it holds when it grows, never for more than twice as much (or 8) when it shrinks, and neighbours
-//! that fit into half a block together are merged.
+//! With `n` elements, a search takes `log2 n + 2` comparisons. Insertion and removal move at most
+//! `B` elements, and about once per `B / 2` operations also the `n / B` block headers. Blocks grow
+//! by a quarter at a time, and shrink when their capacity exceeds both twice their length and 8.
+//! Adjacent blocks that together fit into half a block are merged.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -18,37 +20,39 @@ use std::iter::FusedIterator;
 use std::ops::Range;
 use std::slice;
 
-/// Elements a block holds at most, unless the type says otherwise.
+/// Default maximum number of elements per block.
 ///
-/// Chosen by measurement for `u32`: see the ignored test `choice_of_block_size`.
+/// Chosen by benchmarking with `u32` elements: see the ignored test `choice_of_block_size`.
 pub const BLOCK: usize = 256;
 
-/// An ordered sequence of `T`, in blocks of at most `B` elements (at least 8, at most 65,536).
+/// A sorted sequence of `T`, stored in blocks of at most `B` elements, where `B` is between 8 and
+/// 65,536.
 ///
-/// `Blocks<u32>` takes 16 bytes, plus no heap to three elements. The caller keeps the order: [`search`](Self::search)
-/// and [`insert_at`](Self::insert_at) must be used with one and the same total order, or searches miss what is there
-/// (and do no other harm).
+/// `Blocks<u32>` takes 16 bytes, and does not allocate for up to three elements. The caller
+/// maintains the order: [`search`](Self::search) and [`insert_at`](Self::insert_at) must always be
+/// used with the same total order. Otherwise searches may miss elements, but nothing else breaks.
 #[derive(Clone)]
 pub struct Blocks<T: Copy, const B: usize = BLOCK> {
     form: Form<T>,
 }
 
-/// The form is a function of the content's history: inline when, and only when, there are at most three elements.
+/// The storage of a sequence. Elements are stored inline if and only if there are at most three.
 #[derive(Clone)]
 enum Form<T> {
     Empty,
     One([T; 1]),
     Two([T; 2]),
     Three([T; 3]),
-    /// More than three elements, at most `B`.
+    /// A single heap block with more than three and at most `B` elements.
     Few(Box<Block<T>>),
-    /// At least two blocks.
+    /// A list of at least two blocks.
     Many(Box<List<T>>),
 }
 
 #[derive(Clone)]
 struct List<T> {
-    /// None is empty or longer than `B`; any two neighbours have more than `B / 2` elements together.
+    /// Invariant: each block has 1 to `B` elements, and any two adjacent blocks have more than `B /
+    /// 2` together.
     blocks: Vec<Block<T>>,
     len: usize,
 }
@@ -58,11 +62,11 @@ struct Block<T> {
     items: Vec<T>,
 }
 
-/// A place in a [`Blocks`]: the gap before an element, or the end.
+/// A cursor into a [`Blocks`], which points before an element or at the end.
 ///
-/// Valid until the sequence next changes. One made for another sequence or another state of it leads to a wrong element
-/// or to a panic. Positions of one state of a sequence are ordered as the elements are, except that the gap between two
-/// blocks has two positions, which mean the same.
+/// It is valid until the sequence is next modified. Using a stale position, or one from another
+/// sequence, yields a wrong element or panics. Positions compare in element order, except that the
+/// boundary between two blocks has two equivalent positions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     block: u32,
@@ -71,7 +75,7 @@ pub struct Position {
 
 impl Position {
     fn new(block: usize, index: usize) -> Self {
-        // 2^32 blocks do not fit into memory; an index is at most `B`.
+        // The casts are lossless: 2^32 blocks would not fit in memory, and an index is at most `B`.
         Self { block: block as u32, index: index as u32 }
     }
 
@@ -86,7 +90,8 @@ impl Position {
 
 impl<T: Copy, const B: usize> Blocks<T, B> {
     pub const fn new() -> Self {
-        // A block that is split must leave more than the inline form holds, and an index must fit a position.
+        // Half of a split block must exceed the inline capacity, and an index must fit in a
+        // position.
         const { assert!(B >= 8 && B <= 1 << 16, "block size out of bounds") };
         Self { form: Form::Empty }
     }
@@ -102,7 +107,7 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         matches!(self.form, Form::Empty)
     }
 
-    /// Bytes that the sequence asked of the allocator (which may round up), beside `size_of::<Self>()`.
+    /// Returns the heap bytes requested from the allocator, which may round them up.
     pub fn heap_bytes(&self) -> usize {
         match &self.form {
             Form::Empty | Form::One(_) | Form::Two(_) | Form::Three(_) => 0,
@@ -123,16 +128,18 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         Position::new(last, self.block(last).len())
     }
 
-    /// Finds an element by binary search: `order` tells how an element stands to the one sought, as in [`slice::binary_search_by`].
+    /// Finds an element by binary search. `order` compares an element with the target, as in
+    /// [`slice::binary_search_by`].
     ///
-    /// `Ok` is the position of an element that is `Equal`, `Err` the one where it would have to be inserted. A closure
-    /// that never says `Equal` finds a bound of a range.
+    /// Returns `Ok` with the position of a matching element, or `Err` with the position where it
+    /// would be inserted. To find the bound of a range, pass a closure that never returns `Equal`.
     pub fn search(&self, mut order: impl FnMut(&T) -> Ordering) -> Result<Position, Position> {
         let number = self.block_of(0..self.block_count(), &mut order);
         self.search_block(number, order)
     }
 
-    /// The same, quicker if the element stands, or would stand, close behind `near`: a position of this sequence in any state.
+    /// Works like `search`, but is faster if the result lies shortly after the hint `near`. The
+    /// hint may be a stale position.
     pub fn search_near(&self, near: Position, mut order: impl FnMut(&T) -> Ordering) -> Result<Position, Position> {
         let (near, count) = (near.block(), self.block_count());
         let mut begins_behind = |number: usize| {
@@ -149,14 +156,15 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         };
         let number = self.block_of(among, &mut order);
         let block = self.block(number);
-        // As each is that is appended.
+        // Fast path for appending: the target sorts after the block's last element.
         if block.last().is_some_and(|last| order(last) == Ordering::Less) {
             return Err(Position::new(number, block.len()));
         }
         self.search_block(number, order)
     }
 
-    /// Of these blocks the last that does not begin behind the element sought, or else the first.
+    /// Returns the last block in `among` whose first element is not greater than the target, or the
+    /// first block if there is none.
     fn block_of(&self, among: Range<usize>, order: &mut impl FnMut(&T) -> Ordering) -> usize {
         let blocks = match &self.form {
             Form::Many(list) if among.len() > 1 => &list.blocks[among.clone()],
@@ -173,16 +181,16 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         }
     }
 
-    /// The element right behind `at`; none at the end.
+    /// Returns the element at position `at`, or `None` at the end of the sequence.
     pub fn get(&self, at: Position) -> Option<T> {
         let at = self.forward(at);
         self.block(at.block()).get(at.index()).copied()
     }
 
-    /// Puts another element in the place of the one right behind `at`, and returns that one.
+    /// Replaces the element at position `at`, and returns the old element.
     ///
     /// # Panics
-    /// At the end.
+    /// Panics if `at` is the end of the sequence.
     pub fn replace_at(&mut self, at: Position, with: T) -> T {
         let at = self.forward(at);
         let items = match &mut self.form {
@@ -196,13 +204,14 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         std::mem::replace(&mut items[at.index()], with)
     }
 
-    /// Inserts an element into the gap at `at`.
+    /// Inserts an element at position `at`.
     ///
-    /// A full block is split in halves, unless it looks as if elements come in order: ascending insertion, also in the
-    /// midst of others, and descending insertion at the front leave full blocks behind.
+    /// A full block is split in half, unless the insertions appear to be sequential. Ascending
+    /// insertions at any position, and descending insertions at the front, therefore produce full
+    /// blocks.
     ///
     /// # Panics
-    /// When `at` is not a position of this sequence.
+    /// Panics if `at` is not a position of this sequence.
     pub fn insert_at(&mut self, at: Position, element: T) {
         let index = at.index();
         self.form = match std::mem::replace(&mut self.form, Form::Empty) {
@@ -229,10 +238,10 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         };
     }
 
-    /// Removes the element right behind `at`, and returns it.
+    /// Removes and returns the element at position `at`.
     ///
     /// # Panics
-    /// At the end.
+    /// Panics if `at` is the end of the sequence.
     pub fn remove_at(&mut self, at: Position) -> T {
         let at = self.forward(at);
         let index = at.index();
@@ -254,11 +263,11 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         removed
     }
 
-    /// Of the elements from `from` to before `to`, keeps those that `keep` names, called once for each in order;
-    /// `|_| false` removes the whole range.
+    /// Removes the elements in `from..to` for which `keep` returns false. `keep` is called once per
+    /// element, in order.
     ///
     /// # Panics
-    /// When `from` or `to` is not a position of this sequence.
+    /// Panics if `from` or `to` is not a position of this sequence.
     pub fn retain(&mut self, from: Position, to: Position, mut keep: impl FnMut(T) -> bool) {
         if from >= to {
             return;
@@ -286,7 +295,7 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         .settled();
     }
 
-    /// All elements in order; also backwards.
+    /// Returns a double-ended iterator over all elements in order.
     pub fn iter(&self) -> Iter<'_, T> {
         match &self.form {
             Form::Many(list) => Iter { front: [].iter(), middle: list.blocks.iter(), back: [].iter() },
@@ -294,17 +303,19 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         }
     }
 
-    /// All elements in order, where they stand: one slice a block.
+    /// Iterates over all elements in order, as one slice per block.
     pub fn slices(&self) -> impl Iterator<Item = &[T]> + '_ {
         (0..self.block_count()).map(|number| self.block(number))
     }
 
-    /// The elements from `from` to before `to`; also backwards. Nothing when `from` is behind `to`.
+    /// Returns a double-ended iterator over the elements in `from..to`, which is empty if `from` is
+    /// after `to`.
     ///
-    /// Forwards from a position: `range(position, blocks.end())`; backwards: `range(blocks.start(), position).rev()`.
+    /// Use `range(position, blocks.end())` to iterate forwards from a position, and
+    /// `range(blocks.start(), position).rev()` to iterate backwards.
     ///
     /// # Panics
-    /// When `from` or `to` is not a position of this sequence.
+    /// Panics if `from` or `to` is not a position of this sequence.
     pub fn range(&self, from: Position, to: Position) -> Iter<'_, T> {
         if from >= to {
             return Iter { front: [].iter(), middle: [].iter(), back: [].iter() };
@@ -320,7 +331,7 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         Iter { front: first[from.index()..].iter(), middle: middle.iter(), back: last[..to.index()].iter() }
     }
 
-    /// The same gap as `at`, told by the block of the element right behind it if there is one.
+    /// Normalises a position at the end of a block to the start of the next block, if there is one.
     fn forward(&self, at: Position) -> Position {
         match &self.form {
             Form::Many(list) if at.block() + 1 < list.blocks.len() => {
@@ -331,7 +342,7 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         }
     }
 
-    /// Number of blocks; the inline forms count as one.
+    /// Returns the number of blocks. Inline storage counts as one block.
     fn block_count(&self) -> usize {
         match &self.form {
             Form::Many(list) => list.blocks.len(),
@@ -350,7 +361,7 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
 }
 
 impl<T: Copy> Form<T> {
-    /// The elements of an inline form.
+    /// Returns the elements that are stored inline. Panics for the heap-allocated variants.
     fn inline(&self) -> &[T] {
         match self {
             Form::Empty => &[],
@@ -361,7 +372,7 @@ impl<T: Copy> Form<T> {
         }
     }
 
-    /// After a removal: the form that befits what is left.
+    /// Converts to the smallest representation that holds the elements left after a removal.
     fn settled(self) -> Self {
         let block = match self {
             Form::Many(mut list) if list.blocks.len() < 2 => match list.blocks.pop() {
@@ -386,7 +397,8 @@ impl<T: Copy> List<T> {
         let (mut number, mut index) = (at.block(), at.index());
         let len = self.blocks[number].items.len();
         if len == B {
-            // Whatever small block arises here must not get a small neighbour: the two would have to be one.
+            // Avoid creating a small block next to another small block, since adjacent blocks must
+            // hold more than `B / 2` elements together.
             let alone = self.blocks.get(number + 1).is_none_or(|next| next.items.len() >= B / 2);
             if index == len {
                 if alone {
@@ -396,7 +408,8 @@ impl<T: Copy> List<T> {
             } else if index == 0 && number == 0 {
                 self.insert_block(0, Block { items: Vec::new() });
             } else {
-                // Near the end, likely a run of ascending insertions goes on: it shall leave this block full.
+                // An insertion near the end is probably part of an ascending run. Split at the
+                // insertion point, so that this block ends up full.
                 let cut = if alone && index >= B - B / 8 { index } else { B / 2 };
                 let upper = self.blocks[number].items.split_off(cut);
                 self.blocks[number].items.shrink_to(cut + cut / 4);
@@ -431,7 +444,8 @@ impl<T: Copy> List<T> {
         removed
     }
 
-    /// Makes one block of `number` and the next, if there is one and half a block holds both.
+    /// Merges block `number` with the next block, if that exists and both together fit into half a
+    /// block.
     fn merge<const B: usize>(&mut self, number: usize) {
         let Some([left, right]) = self.blocks.get(number..number + 2) else { return };
         if left.items.len() + right.items.len() <= B / 2 {
@@ -449,7 +463,8 @@ impl<T: Copy> List<T> {
             block.retain(first, last, &mut keep);
             self.len -= before - block.items.len();
         }
-        // One more on either side, because what is left at the edges may now fit into a neighbour.
+        // Include one more block on each side, because the shrunken edge blocks may now need to
+        // merge with a neighbour.
         let touched = from.block().saturating_sub(1)..self.blocks.len().min(to.block() + 2);
         let mut merged: Vec<Block<T>> = Vec::with_capacity(touched.len());
         for block in self.blocks.drain(touched.clone()) {
@@ -497,7 +512,8 @@ impl<T: Copy> Block<T> {
     }
 }
 
-/// Room for one more: by a quarter, at least by four (what an allocator rounds to anyhow), to at most `most`.
+/// Reserves space for one more element. The capacity grows by a quarter but at least by four, since
+/// the allocator rounds up anyway, and is capped at `limit`.
 fn reserve_one<T>(items: &mut Vec<T>, most: usize) {
     let len = items.len();
     if len == items.capacity() {
@@ -505,7 +521,8 @@ fn reserve_one<T>(items: &mut Vec<T>, most: usize) {
     }
 }
 
-/// Gives memory back once more than half of it is unused, all but a quarter, so that growing again does not cost at once.
+/// Shrinks the vector once more than half of its capacity is unused. Keeps 25 % headroom, so that
+/// the next insertion does not reallocate.
 fn give_back<T>(items: &mut Vec<T>) {
     let len = items.len();
     if items.capacity() > 2 * len.max(4) {
@@ -513,7 +530,7 @@ fn give_back<T>(items: &mut Vec<T>) {
     }
 }
 
-/// `items` with `element` before the one at `index`; `M` is `N + 1`.
+/// Returns a copy of `items` with `element` inserted at `index`. `M` must be `N + 1`.
 fn with<T: Copy, const N: usize, const M: usize>(items: [T; N], index: usize, element: T) -> [T; M] {
     const { assert!(M == N + 1) };
     let mut longer = [element; M];
@@ -522,14 +539,14 @@ fn with<T: Copy, const N: usize, const M: usize>(items: [T; N], index: usize, el
     longer
 }
 
-/// `items` without the one at `index`; `M` is `N - 1`.
+/// Returns a copy of `items` without the element at `index`. `M` must be `N - 1`.
 fn without<T: Copy, const N: usize, const M: usize>(items: [T; N], index: usize) -> [T; M] {
     const { assert!(M + 1 == N) };
     assert!(index < N, "nothing to remove at the end");
     std::array::from_fn(|place| items[if place < index { place } else { place + 1 }])
 }
 
-/// Iterator over a stretch of a [`Blocks`], from either end.
+/// A double-ended iterator over a range of a [`Blocks`].
 #[derive(Clone)]
 pub struct Iter<'a, T> {
     front: slice::Iter<'a, T>,
@@ -553,7 +570,8 @@ impl<T: Copy> Iterator for Iter<'_, T> {
         }
     }
 
-    /// Without a look at each element whether its block has ended.
+    /// Folds block by block, which avoids the end-of-block check that `next` makes for every
+    /// element.
     #[inline]
     fn fold<A, F: FnMut(A, T) -> A>(self, start: A, mut with: F) -> A {
         let all = self.front.copied().fold(start, &mut with);
@@ -563,7 +581,8 @@ impl<T: Copy> Iterator for Iter<'_, T> {
 
     fn size_hint(&self) -> (usize, Option<usize>) {
         let ends = self.front.len() + self.back.len();
-        // No block is empty, and none longer than an index can tell.
+        // Every block has at least one element. The exact length is known only when no middle
+        // blocks remain.
         (ends + self.middle.len(), self.middle.as_slice().is_empty().then_some(ends))
     }
 }
@@ -595,7 +614,7 @@ impl<'a, T: Copy, const B: usize> IntoIterator for &'a Blocks<T, B> {
 }
 
 impl<T: Copy, const B: usize> FromIterator<T> for Blocks<T, B> {
-    /// Takes the elements in the order in which they come, which must be the caller's.
+    /// Collects the elements in iteration order, so the input must already be sorted.
     fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
         let mut blocks = Self::new();
         for item in items {
@@ -622,10 +641,10 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// Small blocks, so that short sequences have many.
+    /// A sequence with 8-element blocks, so that short tests exercise splitting and merging.
     type Small = Blocks<u32, 8>;
 
-    /// What every operation must leave true.
+    /// Asserts the structural invariants that must hold after every operation.
     fn check<const B: usize>(blocks: &Blocks<u32, B>) {
         match &blocks.form {
             Form::Empty | Form::One(_) | Form::Two(_) | Form::Three(_) => assert_eq!(blocks.heap_bytes(), 0),
@@ -651,7 +670,7 @@ mod tests {
         assert!(items.capacity() <= 2 * items.len().max(4), "{} of {}", items.len(), items.capacity());
     }
 
-    /// The position of the element with this index.
+    /// Converts an element index into a position.
     fn position<const B: usize>(blocks: &Blocks<u32, B>, mut index: usize) -> Position {
         for block in 0..blocks.block_count() {
             let len = blocks.block(block).len();
@@ -742,13 +761,14 @@ mod tests {
 
     #[derive(Clone, Debug)]
     enum Step {
-        /// Adds the value, or removes it if it is there.
+        /// Inserts the value if it is absent, and removes it otherwise.
         Toggle(u32),
-        /// Adds a run of values from this one up.
+        /// Inserts consecutive values, given as start and count.
         Ascend(u32, u32),
-        /// Removes a run of values from this one up.
+        /// Removes consecutive values, given as start and count.
         Clear(u32, u32),
-        /// Keeps of a run those whose bit is set.
+        /// Filters consecutive values (start, count) with `retain`, keeping those whose bit is set
+        /// in the mask.
         Keep(u32, u32, u64),
         Replace(u32),
     }
@@ -841,7 +861,7 @@ mod tests {
             prop_assert!(blocks.range(start, end).rev().eq(expected.iter().rev().copied()));
             let (low, high) = blocks.range(start, end).size_hint();
             prop_assert!(low <= expected.len() && high.is_none_or(|high| high == expected.len()));
-            // Both ends at once meet without repeating or leaving out an element.
+            // Iterating from both ends alternately must yield every element exactly once.
             let mut both = blocks.range(start, end);
             let (mut forwards, mut backwards) = (Vec::new(), Vec::new());
             while let Some(item) = both.next() {
@@ -852,7 +872,7 @@ mod tests {
             prop_assert_eq!(forwards, expected);
         }
 
-        /// An element may be replaced by another, if the order stays.
+        /// `replace_at` returns the old element and leaves all other elements unchanged.
         #[test]
         fn replaces(n in 1..100_u32, index in any::<prop::sample::Index>()) {
             let mut blocks: Small = (0..n).map(|v| 2 * v).collect();
@@ -863,8 +883,8 @@ mod tests {
         }
     }
 
-    /// Prints, for several block sizes, what operations on 100,000 elements cost: run it with `--release --ignored
-    /// --nocapture` to choose [`BLOCK`].
+    /// Benchmarks operations on 100,000 elements for several block sizes. Run it with `--release
+    /// --ignored --nocapture` to choose [`BLOCK`].
     #[test]
     #[ignore = "a measurement, which needs a release build and a person to read it"]
     fn choice_of_block_size() {

@@ -1,78 +1,81 @@
-//! Bytes: the only module that knows `bincode`, which nobody maintains any more (RUSTSEC-2025-0141).
+//! Binary encoding primitives. This is the only module that uses `bincode`, which is no longer
+//! maintained (RUSTSEC-2025-0141).
 //!
-//! Everything variable stands in columns, byte strings of numbers and texts that a [`Reader`] walks. So decoding allocates
-//! only for what it has read, and a few hostile bytes cannot ask for a gigabyte. Numbers are bincode 2's variable-length
-//! integers; a longer form than needed is refused, so that there is one encoding of each value.
+//! Variable-length data is stored in columns: byte strings of numbers and text that a [`Reader`]
+//! consumes sequentially. Decoding thus allocates only for data that it has actually read, and a
+//! short malicious input cannot cause a huge allocation. Numbers use bincode 2's variable-length
+//! encoding. Overlong encodings are rejected, so each value has exactly one.
 
 use bincode::config::{Configuration, standard};
 use bincode::error::DecodeError;
 
 const CONFIG: Configuration = standard();
-/// The greatest number that takes one byte; greater bytes say how long the number behind them is.
+/// The greatest number that is encoded as a single byte. Greater first bytes are tags that give the
+/// length of the number that follows.
 const ONE_BYTE_MAX: u8 = 250;
 
-/// Why bytes were refused. Nothing of them was used.
+/// An error from decoding binary data. The input is rejected as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// They end before they should.
+    /// The input ended in the middle of a value.
     #[error("unexpected end of data")]
     Short,
-    /// They go on after they should end.
+    /// The input has extra bytes after the last value.
     #[error("unexpected trailing bytes")]
     Long,
-    /// They are no encoding of what was expected; the text names the part.
+    /// The input is not a valid encoding. The string describes the invalid part.
     #[error("malformed data: {0}")]
     Broken(&'static str),
-    /// They are of a version that this replica does not know.
+    /// The input has a format version that this replica does not support.
     #[error("unsupported format version {0}; upgrade this replica")]
     Version(u8),
 }
 
-/// Walks bytes from the front.
+/// Decodes values sequentially from a byte slice.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
 }
 
 impl<'a> Reader<'a> {
-    /// A reader of these bytes.
+    /// Creates a reader positioned at the start of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
     }
 
-    /// Whether all was read.
+    /// Returns whether all input has been consumed.
     pub fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
-    /// How many bytes are left.
+    /// Returns the number of unread bytes.
     pub fn len(&self) -> usize {
         self.rest.len()
     }
 
-    /// Ends the reading; an error if something is left.
+    /// Checks that all input has been consumed, and returns an error otherwise.
     pub fn end(&self) -> Result<(), CodecError> {
         if self.is_empty() { Ok(()) } else { Err(CodecError::Long) }
     }
 
-    /// A byte.
+    /// Reads one byte.
     pub fn byte(&mut self) -> Result<u8, CodecError> {
         let (first, rest) = self.rest.split_first().ok_or(CodecError::Short)?;
         self.rest = rest;
         Ok(*first)
     }
 
-    /// So many bytes.
+    /// Reads exactly `count` bytes.
     pub fn take(&mut self, count: usize) -> Result<&'a [u8], CodecError> {
         let (taken, rest) = self.rest.split_at_checked(count).ok_or(CodecError::Short)?;
         self.rest = rest;
         Ok(taken)
     }
 
-    /// A number.
+    /// Reads a variable-length unsigned integer.
     #[inline]
     pub fn number(&mut self) -> Result<u64, CodecError> {
-        // Nearly all numbers are their only byte.
+        // Fast path: nearly all numbers are encoded as a single byte.
         if let Some((&first @ 0..=ONE_BYTE_MAX, rest)) = self.rest.split_first() {
             self.rest = rest;
             return Ok(first.into());
@@ -94,29 +97,29 @@ impl<'a> Reader<'a> {
         Ok(number)
     }
 
-    /// A number that fits 32 bits.
+    /// Reads a variable-length integer that must fit in a `u32`.
     pub fn small(&mut self) -> Result<u32, CodecError> {
         u32::try_from(self.number()?).map_err(|_| CodecError::Broken("a number is too large"))
     }
 
-    /// A number of 128 bits, at full length.
+    /// Reads a fixed-width, big-endian `u128`.
     pub fn wide(&mut self) -> Result<u128, CodecError> {
         let bytes = self.take(16)?;
         Ok(u128::from_be_bytes(bytes.try_into().expect("16 bytes were taken")))
     }
 
-    /// A byte string with its length before it.
+    /// Reads a length-prefixed byte string.
     pub fn bytes(&mut self) -> Result<&'a [u8], CodecError> {
         let count = usize::try_from(self.number()?).map_err(|_| CodecError::Short)?;
         self.take(count)
     }
 
-    /// A text with its length before it.
+    /// Reads a length-prefixed UTF-8 string.
     pub fn text(&mut self) -> Result<&'a str, CodecError> {
         str::from_utf8(self.bytes()?).map_err(|_| CodecError::Broken("a string is not UTF-8"))
     }
 
-    /// A byte that is 0 or 1.
+    /// Reads a boolean, encoded as the byte 0 or 1.
     pub fn flag(&mut self) -> Result<bool, CodecError> {
         match self.byte()? {
             0 => Ok(false),
@@ -126,49 +129,49 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Appends what a [`Reader`] reads.
+/// Encodes values into a byte buffer, in the format that [`Reader`] decodes.
 #[derive(Clone, Debug, Default)]
 pub struct Writer {
     bytes: Vec<u8>,
 }
 
 impl Writer {
-    /// A writer with nothing in it.
+    /// Creates a writer with an empty buffer.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The same with room for so many bytes.
+    /// Creates a writer whose buffer has the given capacity in bytes.
     pub fn with_capacity(bytes: usize) -> Self {
         Self { bytes: Vec::with_capacity(bytes) }
     }
 
-    /// What was written.
+    /// Consumes the writer and returns the encoded bytes.
     pub fn into_bytes(self) -> Vec<u8> {
         self.bytes
     }
 
-    /// How many bytes were written.
+    /// Returns the number of bytes written so far.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Whether nothing was written.
+    /// Returns whether no bytes have been written.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// A byte.
+    /// Writes one byte.
     pub fn byte(&mut self, byte: u8) {
         self.bytes.push(byte);
     }
 
-    /// Bytes as they are.
+    /// Writes bytes without a length prefix.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// A number.
+    /// Writes a variable-length unsigned integer.
     pub fn number(&mut self, number: u64) {
         if number <= ONE_BYTE_MAX.into() {
             return self.byte(number as u8);
@@ -178,38 +181,38 @@ impl Writer {
         self.raw(&buffer[..used]);
     }
 
-    /// A number of 128 bits, at full length.
+    /// Writes a fixed-width, big-endian `u128`.
     pub fn wide(&mut self, number: u128) {
         self.raw(&number.to_be_bytes());
     }
 
-    /// A byte string with its length before it.
+    /// Writes a length-prefixed byte string.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.number(bytes.len() as u64);
         self.raw(bytes);
     }
 
-    /// A text with its length before it.
+    /// Writes a length-prefixed UTF-8 string.
     pub fn text(&mut self, text: &str) {
         self.bytes(text.as_bytes());
     }
 
-    /// What another writer wrote, with its length before it.
+    /// Writes the contents of another writer as a length-prefixed byte string.
     pub fn column(&mut self, column: Self) {
         self.bytes(&column.bytes);
     }
 
-    /// A byte that is 0 or 1.
+    /// Writes a boolean as the byte 0 or 1.
     pub fn flag(&mut self, flag: bool) {
         self.byte(flag.into());
     }
 }
 
-/// The most bytes that a number of 32 bits takes.
+/// Maximum encoded length of a `u32`, in bytes.
 pub const SHORT_FORM_BYTES: usize = 5;
 
-/// A number as a [`Writer`] writes it: how many bytes it takes, and these, with zeros behind them. Where very many small numbers
-/// are kept so, this is quicker.
+/// Encodes a `u32` like [`Writer`] does, but without allocating. Returns the encoded length and the
+/// bytes, padded with zeros.
 #[inline]
 pub fn short_form(number: u32) -> (usize, [u8; SHORT_FORM_BYTES]) {
     match u8::try_from(number) {
@@ -225,14 +228,14 @@ fn longer_form(number: u32) -> (usize, [u8; SHORT_FORM_BYTES]) {
     (length, [first, a, b, c, d])
 }
 
-/// The number that stands there in this form.
+/// Decodes a `u32` from its zero-padded variable-length encoding.
 #[inline]
 pub fn of_short_form(bytes: [u8; SHORT_FORM_BYTES]) -> u32 {
     let [length, a, b, c, d] = bytes;
     if length <= ONE_BYTE_MAX { length.into() } else { u32::from_le_bytes([a, b, c, d]) }
 }
 
-/// How many bytes a number takes.
+/// Returns the length in bytes of the variable-length encoding of `number`.
 fn number_bytes(number: u64) -> usize {
     match number {
         0..=250 => 1,

@@ -1,14 +1,15 @@
-//! A growing list in pages, so that growth neither copies nor leaves half of the memory unused.
+//! A growable list stored in fixed-size pages. Unlike a `Vec`, it never copies elements when it
+//! grows, and wastes less than one page of memory.
 
 use std::ops::Range;
 
-/// Elements a page holds, and so the most that stand together.
+/// Number of elements per page, which is also the longest contiguous slice of the list.
 pub const PAGE: usize = 128;
 
-/// A list whose elements stay where they are.
+/// A paged list whose elements do not move in memory when it grows.
 #[derive(Clone, Debug)]
 pub struct Pages<T> {
-    /// All but the last are full.
+    /// Invariant: every page except the last is full.
     pages: Vec<Vec<T>>,
 }
 
@@ -28,8 +29,8 @@ impl<T> Pages<T> {
         if index.is_multiple_of(PAGE) {
             self.pages.push(Vec::with_capacity(PAGE));
         }
-        self.pages.last_mut().expect("one was pushed").push(element);
-        u32::try_from(index).expect("so many do not fit into memory")
+        self.pages.last_mut().expect("a page with free space exists").push(element);
+        u32::try_from(index).expect("2^32 elements do not fit in memory")
     }
 
     pub fn pop(&mut self) {
@@ -65,15 +66,18 @@ impl<T> Pages<T> {
         &mut self.pages[index / PAGE][index % PAGE]
     }
 
-    /// The elements that stand together with that at an index, to be changed, and the index of their first.
+    /// Returns the index of the first element of the page that contains `index`, and that page as a
+    /// mutable slice.
     pub fn around_mut(&mut self, index: u32) -> (u32, &mut [T]) {
         let page = index as usize / PAGE;
         ((page * PAGE) as u32, &mut self.pages[page])
     }
 
-    /// How many of the first `count` elements this is true of, if it is of none behind the first of which it is false.
+    /// Works like `slice::partition_point` on the first `count` elements: returns the length of the
+    /// prefix for which `is_true` holds.
     pub fn partition_point(&self, count: usize, is_true: impl Fn(&T) -> bool) -> usize {
-        // All or none, as often: then the others are not touched.
+        // Check the first and last element first. The predicate often holds for all or none, and
+        // the search can then be skipped.
         let Some(last) = count.checked_sub(1).filter(|_| is_true(&self.pages[0][0])) else { return 0 };
         if is_true(&self.pages[last / PAGE][last % PAGE]) {
             return count;
@@ -87,7 +91,8 @@ impl<T> Pages<T> {
         self.pages.iter().flatten()
     }
 
-    /// The elements of a range of indices that the list has, in slices.
+    /// Iterates over the elements in `indices` as one slice per page. The range must be within
+    /// bounds.
     pub fn range(&self, indices: Range<u32>) -> impl Iterator<Item = &[T]> + '_ {
         let (first, last) = (indices.start as usize, indices.end as usize);
         let pages = if first < last { first / PAGE..last.div_ceil(PAGE) } else { 0..0 };
@@ -101,7 +106,7 @@ impl<T> Pages<T> {
         self.pages.iter_mut().flatten()
     }
 
-    /// Bytes that the list itself takes on the heap.
+    /// Returns the heap bytes used by the pages, excluding any memory owned by the elements.
     pub fn heap_bytes(&self) -> usize {
         self.pages.len() * PAGE * size_of::<T>() + self.pages.capacity() * size_of::<Vec<T>>()
     }
@@ -135,6 +140,6 @@ mod tests {
         pages.swap(1, count - 1);
         assert_eq!((*pages.get(0), *pages.get(1), *pages.get(count - 1)), (1, count - 1, 0));
         pages.pop();
-        assert_eq!((pages.len(), pages.last()), (2 * PAGE, Some(&(count - 2))), "the page that it had is gone");
+        assert_eq!((pages.len(), pages.last()), (2 * PAGE, Some(&(count - 2))), "the empty page is dropped");
     }
 }

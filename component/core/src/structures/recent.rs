@@ -1,30 +1,31 @@
-//! A map that forgets what was not touched for long, in bounded memory.
+//! A map with bounded memory that evicts the least recently inserted entries.
 
 use std::collections::BTreeMap;
 
-/// Keeps the latest entries up to some weight at least, and at most twice that.
+/// A two-generation cache of weighted entries. It retains the most recent entries up to at least a
+/// configured total weight, and at most twice that weight.
 #[derive(Clone, Debug)]
 pub struct Recent<K, V> {
     half: u64,
-    /// The weight of `latest`.
+    /// Total weight of the entries in `latest`.
     weight: u64,
     latest: BTreeMap<K, (V, u64)>,
-    /// Those that go next.
+    /// The previous generation, which is discarded when `latest` becomes full.
     earlier: BTreeMap<K, (V, u64)>,
 }
 
 impl<K: Ord, V> Recent<K, V> {
-    /// An empty one that keeps so much at least.
+    /// Creates an empty map that retains recent entries up to a total weight of at least `half`.
     pub fn keeping(half: u64) -> Self {
         Self { half, weight: 0, latest: BTreeMap::new(), earlier: BTreeMap::new() }
     }
 
-    /// Adds an entry, or replaces it.
+    /// Inserts an entry, replacing any existing entry for `key`.
     pub fn insert(&mut self, key: K, value: V, weight: u64) {
         self.replace_with(key, weight, |_| value);
     }
 
-    /// The same with a value that is computed from the previous one.
+    /// Inserts the value that `update` computes from the previous value for `key`, if any.
     pub fn replace_with(&mut self, key: K, weight: u64, update: impl FnOnce(Option<V>) -> V) {
         let value = update(self.remove(&key).map(|(_, value)| value));
         if self.weight >= self.half {
@@ -34,23 +35,23 @@ impl<K: Ord, V> Recent<K, V> {
         self.latest.insert(key, (value, weight));
     }
 
-    /// Takes an entry out.
+    /// Removes and returns the entry for `key`, if present.
     pub fn remove(&mut self, key: &K) -> Option<(K, V)> {
         let latest = self.latest.remove_entry(key).inspect(|(_, (_, weight))| self.weight -= weight);
         latest.or_else(|| self.earlier.remove_entry(key)).map(|(key, (value, _))| (key, value))
     }
 
-    /// Whether it has no entry.
+    /// Returns whether the map is empty.
     pub fn is_empty(&self) -> bool {
         self.latest.is_empty() && self.earlier.is_empty()
     }
 
-    /// Forgets all entries.
+    /// Removes all entries.
     pub fn clear(&mut self) {
         *self = Self::keeping(self.half);
     }
 
-    /// All entries.
+    /// Iterates over all entries, with mutable access to the values.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
         self.latest.iter_mut().chain(&mut self.earlier).map(|(key, (value, _))| (key, value))
     }

@@ -1,46 +1,50 @@
-//! Columns of small numbers in few bits: each number as its distance from what is usual in its column, in a Rice code (Rice
-//! and Plaunt, *Adaptive variable-length coding for efficient compression of spacecraft television data*, 1971).
+//! Bit-packs columns of small numbers. Each number is stored as its distance from the column's base
+//! value, in a Rice code (Rice and Plaunt, *Adaptive variable-length coding for efficient
+//! compression of spacecraft television data*, 1971).
 //!
-//! A Rice code of parameter `k` has the number's bits above the lowest `k` in unary (so many zeros, then a one) and the
-//! lowest `k` as they are. It is within some hundredths of a bit of the best there is where small distances are more frequent
-//! than large ones. After [`UNARY_MAX`] zeros the whole number follows in 32 bits, so one outlier costs little.
+//! A Rice code with parameter `k` writes `n >> k` in unary (that many zeros, then a one), followed
+//! by the low `k` bits. It is within a few hundredths of a bit of optimal when small distances are
+//! more frequent than large ones. After [`UNARY_MAX`] zeros the full number follows in 32 bits,
+//! which bounds the cost of an outlier.
 
 use crate::structures::codec::{CodecError, Reader, Writer};
 
-/// The most zeros before a number is written in full.
+/// Length of the run of zeros that escapes to a full 32-bit number.
 const UNARY_MAX: u32 = 23;
-/// The greatest parameter: any number then takes 33 bits at most.
+/// The greatest Rice parameter, with which any number takes at most 33 bits.
 const PARAMETER_MAX: u32 = 31;
-/// The most bits that a number takes.
+/// Maximum encoded length of one number, in bits.
 const NUMBER_BITS_MAX: u32 = UNARY_MAX + 1 + 32;
-/// How bits are buffered: a refill brings at least this many, whatever was left.
+/// Minimum number of bits in the reader's buffer after a refill.
 const REFILL_BITS: u32 = 56;
 const _: () = assert!(NUMBER_BITS_MAX <= REFILL_BITS && UNARY_MAX + 1 + PARAMETER_MAX <= REFILL_BITS);
 
-/// How the numbers of a column are written.
+/// The encoding parameters for one column of numbers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Column {
-    /// What distances are counted from.
+    /// The value from which the distances of all numbers are measured.
     usual: u32,
     form: Form,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Form {
-    /// All numbers are the usual one, and take no bits.
+    /// All numbers equal the base value, and take no bits.
     #[default]
     Same,
-    /// None is below the usual one.
+    /// No number is below the base value. Distances are Rice-coded with the given parameter.
     Above(u32),
-    /// They are on either side: even codes are of those above, odd ones of those below.
+    /// Numbers lie on both sides of the base value. Distances are zigzag-encoded, then Rice-coded
+    /// with the given parameter.
     Around(u32),
-    /// All numbers from the usual one to this much above it are equally frequent: a truncated binary code, in which the first
-    /// ones take one bit less unless their count is a power of two.
+    /// Distances are uniformly distributed from 0 to the given maximum. They use a truncated binary
+    /// code, in which the smallest distances take one bit less unless the range is a power of two.
     Even(u32),
 }
 
 impl Column {
-    /// What writes these numbers in the fewest bits.
+    /// Chooses the encoding that stores `numbers` in the fewest bits. Sorts the slice as a side
+    /// effect.
     pub fn of(numbers: &mut [u32]) -> Self {
         numbers.sort_unstable();
         let (Some(least), Some(greatest)) = (numbers.first(), numbers.last()) else { return Self::default() };
@@ -53,10 +57,10 @@ impl Column {
         let around = parameters.map(|parameter| Self { usual: median, form: Form::Around(parameter) });
         let bits = |column: &Self| numbers.iter().map(|number| u64::from(column.bits(*number))).sum::<u64>();
         let even = Self { usual: *least, form: Form::Even(greatest - least) };
-        above.chain(around).chain([even]).min_by_key(bits).expect("there are several")
+        above.chain(around).chain([even]).min_by_key(bits).expect("there is at least one candidate")
     }
 
-    /// How many bits a number takes.
+    /// Returns the encoded length of `number` in bits.
     fn bits(self, number: u32) -> u32 {
         if let Form::Even(most) = self.form {
             let (short, first) = even(most);
@@ -67,23 +71,25 @@ impl Column {
         if zeros < UNARY_MAX { zeros + 1 + parameter } else { NUMBER_BITS_MAX }
     }
 
-    /// The number of all rows, if they have the same.
+    /// Returns the value that all rows share, or `None` if the column is not constant.
     pub fn only(self) -> Option<u32> {
         (self.form == Form::Same).then_some(self.usual)
     }
 
-    /// A number's Rice code and its parameter, if it has one.
+    /// Returns the value to Rice-code for `number`, and the Rice parameter. Returns `None` if this
+    /// column does not use a Rice code.
     fn code(self, number: u32) -> Option<(u32, u32)> {
         let distance = number.wrapping_sub(self.usual);
         match self.form {
             Form::Same | Form::Even(_) => None,
             Form::Above(parameter) => Some((distance, parameter)),
-            // Bits are turned over for negative distances, and the sign stands last.
+            // Zigzag encoding: invert the bits of a negative distance, and put the sign in the
+            // lowest bit.
             Form::Around(parameter) => Some((distance << 1 ^ ((distance as i32) >> 31) as u32, parameter)),
         }
     }
 
-    /// Appends what [`Self::read`] reads.
+    /// Writes the encoding parameters in the format that [`Self::read`] parses.
     pub fn write(self, out: &mut Writer) {
         out.number(self.usual.into());
         out.byte(match self.form {
@@ -97,7 +103,7 @@ impl Column {
         }
     }
 
-    /// Reads how a column is written.
+    /// Reads the encoding parameters of a column.
     pub fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
         let usual = reader.small()?;
         let form = match reader.byte()? {
@@ -116,34 +122,35 @@ impl Column {
     }
 }
 
-/// The tag of [`Form::Even`]; those of the others are below it.
+/// The wire tag of [`Form::Even`]. All other encodings have smaller tags.
 const EVEN: u8 = 2 * (PARAMETER_MAX as u8 + 1) + 1;
 
-/// Of the truncated binary code for distances up to `most`: the bits of a short code, and the first distance that takes one bit
-/// more.
+/// Returns the parameters of the truncated binary code for distances up to `max`: the length of a
+/// short code in bits, and the first distance that needs one more bit.
 fn even(most: u32) -> (u32, u64) {
     let count = u64::from(most) + 1;
     let short = count.ilog2();
     (short, (2 << short) - count)
 }
 
-/// From this many zeros on a number is written in full. With a large parameter few bits are left for the unary part, so that it
-/// is never as long as [`UNARY_MAX`].
+/// Returns the number of zeros at which a unary prefix stops being a regular code. This is
+/// [`UNARY_MAX`], or less if `parameter` is so large that a longer prefix would overflow 32 bits.
 fn unary_end(parameter: u32) -> u32 {
     UNARY_MAX.min((u32::MAX >> parameter).saturating_add(1))
 }
 
-/// Appends columns of numbers. The lowest bit of each byte comes first.
+/// Bit-packs columns of numbers into bytes, least significant bit first.
 #[derive(Clone, Debug, Default)]
 pub struct BitWriter {
     bytes: Vec<u8>,
-    /// Bits that fill no byte yet.
+    /// Pending bits that do not fill a whole byte yet.
     rest: u64,
     rest_bits: u32,
 }
 
 impl BitWriter {
-    /// The numbers that a column was made of.
+    /// Writes `numbers` with the encoding `column`, which must have been computed from the same
+    /// numbers.
     pub fn column(&mut self, column: Column, numbers: impl Iterator<Item = u32>) {
         if let Form::Even(most) = column.form {
             let (short, first) = even(most);
@@ -151,7 +158,8 @@ impl BitWriter {
                 if distance < first {
                     self.bits(distance, short);
                 } else {
-                    // The highest bits come first: they tell that there is one more.
+                    // Write the high bits first, since they signal to the reader that one more bit
+                    // follows.
                     let code = distance + first;
                     self.bits(code >> 1, short);
                     self.bits(code & 1, 1);
@@ -180,7 +188,7 @@ impl BitWriter {
         }
     }
 
-    /// All bytes; the last one is filled up with zeros.
+    /// Returns the encoded bytes, with the last byte padded with zero bits.
     pub fn into_bytes(mut self) -> Vec<u8> {
         if self.rest_bits > 0 {
             self.bytes.push(self.rest as u8);
@@ -189,16 +197,16 @@ impl BitWriter {
     }
 }
 
-/// Reads what a [`BitWriter`] wrote.
+/// Decodes the columns that a [`BitWriter`] wrote.
 #[derive(Clone, Copy)]
 pub struct BitReader<'a> {
     bytes: &'a [u8],
-    /// The next bits, the first one lowest.
+    /// Buffered input bits, with the next bit in the least significant position.
     held: u64,
     held_bits: u32,
-    /// How many bytes are in `held` or were.
+    /// Number of input bytes loaded into the bit buffer so far.
     taken: usize,
-    /// Whether a number was not in the one code that is valid for it.
+    /// Whether an invalid or non-canonical code has been read.
     is_broken: bool,
 }
 
@@ -207,8 +215,8 @@ impl<'a> BitReader<'a> {
         Self { bytes, held: 0, held_bits: 0, taken: 0, is_broken: false }
     }
 
-    /// Reads a number for each row, and folds over the rows with `give`. Behind the end of the bytes zeros are read;
-    /// [`Self::end`] tells whether that happened.
+    /// Decodes one number per row, and folds over the rows and their numbers with `visit`. Reading
+    /// past the end of the input yields zero bits, and makes [`Self::end`] return an error.
     pub fn column<T, A>(
         &mut self,
         column: Column,
@@ -217,7 +225,7 @@ impl<'a> BitReader<'a> {
         mut give: impl FnMut(A, &mut T, u32) -> A,
     ) -> A {
         let Column { usual, form } = column;
-        // A copy, so that it is in registers while the rows are gone through.
+        // Work on a local copy, so that the reader's state stays in registers during the loop.
         let mut reader = *self;
         let rows = rows.iter_mut();
         let all = match form {
@@ -246,7 +254,8 @@ impl<'a> BitReader<'a> {
                         reader.skip(1);
                         (code << 1 | last) - first
                     };
-                    // The cast holds: a code is at most twice what the greatest number is.
+                    // The cast is lossless because a decoded distance never exceeds the column's
+                    // 32-bit maximum.
                     give(all, row, usual.wrapping_add(distance as u32))
                 })
             }
@@ -255,7 +264,7 @@ impl<'a> BitReader<'a> {
         all
     }
 
-    /// The next code; `unary_end` as [`unary_end`] has it.
+    /// Decodes the next Rice code. `unary_end` must be the result of [`unary_end`] for `parameter`.
     #[inline(always)]
     fn code(&mut self, parameter: u32, unary_end: u32) -> u32 {
         let mut zeros = self.held.trailing_zeros();
@@ -287,12 +296,13 @@ impl<'a> BitReader<'a> {
             None => last_bytes(self.bytes, self.taken),
         };
         self.held |= next << self.held_bits;
-        // As many whole bytes as there was room for: then 56 to 63 bits are held.
+        // Advance by the whole bytes that fitted into the buffer, which now holds 56 to 63 bits.
         self.taken += ((63 - self.held_bits) / 8) as usize;
         self.held_bits |= REFILL_BITS;
     }
 
-    /// Ends the reading: an error if a number was none, if not all was read, or more than all.
+    /// Finishes decoding. Returns an error if a code or the padding was invalid, or if the input
+    /// was too short or too long.
     pub fn end(self) -> Result<(), CodecError> {
         let read_bits = 8 * self.taken - self.held_bits as usize;
         if read_bits > 8 * self.bytes.len() {
@@ -307,7 +317,7 @@ impl<'a> BitReader<'a> {
     }
 }
 
-/// The last bytes, of which there are fewer than eight, with zeros behind them.
+/// Loads the last bytes of the input, fewer than eight, as a zero-padded little-endian word.
 #[cold]
 #[inline(never)]
 fn last_bytes(bytes: &[u8], taken: usize) -> u64 {
@@ -353,7 +363,8 @@ mod tests {
             prop_assert_eq!(read(column, numbers.len(), &longer), Err(CodecError::Long));
         }
 
-        /// Whatever bytes are read, they are the only ones that say so.
+        /// Encodings are canonical: any input that decodes successfully re-encodes to the same
+        /// bytes.
         #[test]
         fn there_is_one_encoding(
             bytes in prop::collection::vec(prop_oneof![Just(0_u8), any::<u8>()], 0..40),
@@ -365,14 +376,15 @@ mod tests {
             head.number(usual.into());
             head.byte(form);
             head.number(u64::from(usual >> 16) + 1);
-            let column = Column::read(&mut Reader::new(&head.into_bytes())).expect("it is one");
+            let column = Column::read(&mut Reader::new(&head.into_bytes())).expect("the header is valid");
             if let Ok(numbers) = read(column, count, &bytes) {
                 prop_assert_eq!(written(column, &numbers), bytes);
             }
         }
     }
 
-    /// Eight zeros, a one and 29 bits would be 2^32.
+    /// With parameter 29, a unary prefix of eight zeros would decode to 2^32, which overflows a
+    /// `u32`.
     #[test]
     fn a_number_of_more_than_32_bits_is_none() {
         let column = Column { usual: 0, form: Form::Above(29) };

@@ -1,15 +1,19 @@
-//! Sketches of sets: what differs between two sets of 64-bit items, found out in bytes proportional to the difference.
+//! Set reconciliation: finds the difference between two sets of 64-bit items by exchanging data
+//! proportional to the size of the difference.
 //!
-//! A rateless invertible Bloom lookup table, after Yang, Gilad and Alizadeh, *Practical Rateless Set Reconciliation* (SIGCOMM
-//! 2024, arXiv 2402.02668). A sketch is a sequence of symbols. Each symbol is the XOR of some of the items, with the XOR of
-//! their checks; the item's own hash decides which symbols it is in: the first for certain, the one with index `i` with
-//! probability about `1 / (1 + i/2)`. In the XOR of two sketches what both sets have cancels out. A symbol with a single item
-//! left shows that item, which is then taken out of its other symbols, where it may leave single ones in turn. The sequence has
-//! no end, and every prefix of it is a sketch.
+//! A sketch is a rateless invertible Bloom lookup table, after Yang, Gilad and Alizadeh, *Practical
+//! Rateless Set Reconciliation* (SIGCOMM 2024, arXiv 2402.02668). It is a sequence of symbols, each
+//! holding the XOR of some items and the XOR of their checksums. An item's hash determines its
+//! symbols: it is always in the first, and in symbol `i` with probability about `1 / (1 + i/2)`.
 //!
-//! Differences that the first so many symbols tell, over 20,000 random differences of each size (400 of 2,000):
+//! When two sketches are combined by XOR, common items cancel out. A symbol with one item left
+//! reveals that item. Removing the item from its other symbols may reveal more items in turn. The
+//! sequence of symbols is infinite, and every prefix of it is a valid sketch.
 //!
-//! | differences | half of the time | 9 in 10 | 99 in 100 |
+//! The table shows how many symbols decoding needs, over 20,000 random trials per size (400 trials
+//! for 2,000 differences):
+//!
+//! | differences | median | 90th percentile | 99th percentile |
 //! |---|---|---|---|
 //! | 1 | 1 | 1 | 1 |
 //! | 2 | 3 | 5 | 11 |
@@ -20,55 +24,63 @@
 //! | 200 | 283 | 302 | 319 |
 //! | 2,000 | 2,741 | 2,800 | 2,849 |
 //!
-//! For 20 differences: 28 symbols do in 24 % of the cases, 32 in 57 %, 36 in 80 %, 40 in 91 %, 48 in 98 %.
+//! For 20 differences, 28 symbols suffice in 24 % of trials, 32 in 57 %, 36 in 80 %, 40 in 91 % and
+//! 48 in 98 %.
 //!
-//! What is different from the paper, and why:
-//! - A symbol has no count. The decoder asks its own set, once for each item found, on which side the item is.
-//! - A symbol's check has 16 bits only. A symbol of several items that looks like a single one (2^-16 a test, less
-//!   because the item must also belong there) makes the decoding fail, in fewer than 1 of 1,000 cases for 2,000
-//!   differences, 1 of 10,000 for 200 and 1 of 100,000 for 20, which is rarer than a bad draw of symbols. It does not
-//!   make it wrong, because a sketch as a whole carries 64 bits of checks, once. A wrong difference needs both to
-//!   agree by chance: less than 2^-55 for sets not made for the purpose. Someone who chooses items can make it fail
-//!   or lie; nothing here is secret.
-//! - Which symbol is next follows from integers alone (see `Row`), so every machine makes the same sketch.
+//! This implementation differs from the paper in three ways.
+//!
+//! First, a symbol has no count. To find out which side an item belongs to, the decoder looks it up
+//! in the local set.
+//!
+//! Second, a symbol's checksum has only 16 bits. A symbol with several items passes for a single
+//! item with probability below 2^-16 per test, since the item must also map to that symbol. This
+//! makes decoding fail in fewer than 1 in 1,000 cases for 2,000 differences, 1 in 10,000 for 200,
+//! and 1 in 100,000 for 20, which is rarer than having too few symbols. The result is not wrong,
+//! because the sketch also carries one 64-bit checksum over all items. A wrong result needs both
+//! checksums to collide, with probability below 2^-55 for non-adversarial sets. The hashes are not
+//! keyed, so an attacker who chooses the items can cause failures or wrong results.
+//!
+//! Third, symbol indices are computed with integer arithmetic only (see `SymbolIndices`), so every
+//! machine builds the same sketch.
 
-/// Symbols a sketch has at most; enough for about 47,000 differences.
+/// Maximum number of symbols in a sketch, which is enough for about 47,000 differences.
 pub const MAX_SYMBOLS: usize = 1 << 16;
 
-/// Bytes of a sketch on the wire besides its symbols.
+/// Encoded size of a sketch's header, which holds the 64-bit checksum over all items.
 pub const HEADER_BYTES: usize = 8;
 
-/// Bytes of a symbol's check on the wire.
+/// Encoded size of a symbol's checksum.
 const CHECK_BYTES: usize = 2;
 
-/// Bytes of one symbol on the wire.
+/// Encoded size of one symbol with full 64-bit items.
 pub const SYMBOL_BYTES: usize = size_of::<u64>() + CHECK_BYTES;
 
-/// The first symbols of a set, or of the symmetric difference of two sets.
+/// A fixed-size summary of a set, or of the symmetric difference of two sets, in the form of a
+/// rateless invertible Bloom lookup table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sketch {
-    /// XOR of the checks of all items.
+    /// XOR of the 64-bit checksums of all items.
     total: u64,
-    /// At most [`MAX_SYMBOLS`].
+    /// The first symbols of the infinite sequence, at most [`MAX_SYMBOLS`].
     symbols: Vec<Symbol>,
 }
 
-/// The items that one set has and the other has not. Both lists ascend.
+/// The symmetric difference of two sets, split by side. Both lists are sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Difference {
-    /// What the decoding side has and the other has not.
+    /// Items that are only in the local set.
     pub mine: Vec<u64>,
-    /// What the other side has and the decoding side has not.
+    /// Items that are only in the remote set.
     pub theirs: Vec<u64>,
 }
 
-/// Why bytes are no sketch.
+/// An error from parsing an encoded sketch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SketchError {
-    /// Not a header and whole symbols.
+    /// The input length is not that of a header plus a whole number of symbols.
     #[error("invalid sketch length: {0} bytes")]
     Length(usize),
-    /// More than [`MAX_SYMBOLS`].
+    /// The input has more than [`MAX_SYMBOLS`] symbols.
     #[error("the sketch has {0} symbols; the maximum is {MAX_SYMBOLS}")]
     TooManySymbols(usize),
 }
@@ -80,15 +92,15 @@ struct Symbol {
 }
 
 impl Sketch {
-    /// The first `symbols` symbols (at most [`MAX_SYMBOLS`]) of the set of these items, which must be distinct: an item
-    /// that comes twice is as one that does not come.
+    /// Builds a sketch of `items` with `symbols` symbols, capped at [`MAX_SYMBOLS`]. The items must
+    /// be distinct, since duplicates cancel out.
     pub fn of(items: impl Iterator<Item = u64>, symbols: usize) -> Self {
         let mut sketch = Self { total: 0, symbols: vec![Symbol::default(); symbols.min(MAX_SYMBOLS)] };
         items.for_each(|item| sketch.toggle(item));
         sketch
     }
 
-    /// Adds an item that is absent, takes out one that is present.
+    /// Adds `item` if it is absent from the sketched set, and removes it otherwise.
     pub fn toggle(&mut self, item: u64) {
         let hashed = Hashed::of(item);
         self.total ^= hashed.check;
@@ -97,12 +109,13 @@ impl Sketch {
         }
     }
 
-    /// Number of symbols.
+    /// Returns the number of symbols in the sketch.
     pub fn symbols(&self) -> usize {
         self.symbols.len()
     }
 
-    /// The sketch of the symmetric difference, as long as the shorter of the two.
+    /// Returns the sketch of the symmetric difference of the two sets, truncated to the length of
+    /// the shorter sketch.
     #[must_use]
     pub fn subtract(mut self, other: &Sketch) -> Self {
         self.total ^= other.total;
@@ -114,10 +127,12 @@ impl Sketch {
         self
     }
 
-    /// What differs, from the sketch that [`subtract`](Self::subtract) made of the own sketch and another's.
+    /// Decodes the difference from the result of [`subtract`](Self::subtract) on a local and a
+    /// remote sketch.
     ///
-    /// `is_mine` tells whether the own set has an item, and is asked once for each item of the difference. None when
-    /// there are too few symbols for this difference; more of them will do.
+    /// `is_mine` must return whether the local set contains an item, and is called once per
+    /// differing item. Returns `None` if the sketches are too short for the difference, in which
+    /// case longer ones may succeed.
     pub fn decode(mut self, mut is_mine: impl FnMut(u64) -> bool) -> Option<Difference> {
         let mut items = self.peel()?;
         items.sort_unstable();
@@ -125,12 +140,13 @@ impl Sketch {
         Some(Difference { mine, theirs })
     }
 
-    /// The wire form: the checks of all items, then each symbol's items and checks; integers with their least byte first.
+    /// Encodes the sketch: the overall checksum, then the item XOR and checksum of each symbol.
+    /// Integers are little-endian.
     pub fn to_bytes(&self) -> Vec<u8> {
         self.to_bytes_of(size_of::<u64>())
     }
 
-    /// The same, of items that all fit so many bytes, which takes that much less.
+    /// Encodes the sketch with only `item_bytes` bytes per item. Every item must fit in that width.
     pub fn to_bytes_of(&self, item_bytes: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + (item_bytes + CHECK_BYTES) * self.symbols.len());
         bytes.extend_from_slice(&self.total.to_le_bytes());
@@ -141,12 +157,12 @@ impl Sketch {
         bytes
     }
 
-    /// Reads the wire form. All bytes of the right length are a sketch.
+    /// Parses an encoded sketch. Any input of a valid length is accepted.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, SketchError> {
         Self::from_bytes_of(bytes, size_of::<u64>())
     }
 
-    /// Reads what [`Self::to_bytes_of`] wrote.
+    /// Parses a sketch that [`Self::to_bytes_of`] encoded with the same `item_bytes`.
     pub fn from_bytes_of(bytes: &[u8], item_bytes: usize) -> Result<Self, SketchError> {
         let (header, body) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or(SketchError::Length(bytes.len()))?;
         let symbols = body.chunks_exact(item_bytes + CHECK_BYTES);
@@ -165,11 +181,12 @@ impl Sketch {
         Ok(Self { total: u64::from_le_bytes(*header), symbols: symbols.map(symbol).collect() })
     }
 
-    /// Takes all items out, one by one, until nothing is left.
+    /// Repeatedly extracts the item of a symbol that holds only one, until the sketch is empty.
+    /// Returns `None` if decoding gets stuck.
     ///
-    /// Each item found uses its symbol up, so there are at most as many rounds of the inner loop that find one as there
-    /// are symbols, whatever the bytes. Sweeps go from the last symbol to the first: the first hold most items, so they
-    /// would be tested most often for nothing, each time with a chance to look single.
+    /// Each extracted item uses up its symbol, so even a malformed sketch yields at most one item
+    /// per symbol. Each pass runs from the last symbol to the first. The first symbols hold the
+    /// most items, so testing them early would be wasted work and would risk checksum collisions.
     fn peel(&mut self) -> Option<Vec<u64>> {
         let mut states = vec![State::Changed; self.symbols.len()];
         let mut found = Vec::new();
@@ -184,7 +201,8 @@ impl Sketch {
                 let Some(hashed) = self.single(index) else { continue };
                 for place in hashed.row(self.symbols.len()) {
                     if states[place] == State::Empty {
-                        // It was emptied of its last item: one of the two was none.
+                        // This symbol's last item was already extracted, so one of the two items
+                        // was a checksum collision.
                         return None;
                     }
                     states[place] = State::Changed;
@@ -200,27 +218,29 @@ impl Sketch {
         nothing.then_some(found)
     }
 
-    /// The item of a symbol that looks as if it had just one.
+    /// Returns the item in symbol `index`, if the checksum indicates that the symbol holds exactly
+    /// one.
     fn single(&self, index: usize) -> Option<Hashed> {
         let symbol = self.symbols[index];
         if symbol.is_empty() {
             return None;
         }
         let hashed = Hashed::of(symbol.items);
-        // The first symbol has all items, so all bits of the checks are known for it.
+        // Symbol 0 contains every item, so it can also be verified against the full 64-bit
+        // checksum.
         let fits = hashed.symbol_check() == symbol.checks && (index > 0 || hashed.check == self.total);
         (fits && hashed.row(index + 1).last() == Some(index)).then_some(hashed)
     }
 }
 
-/// What the decoder knows of a symbol.
+/// The decoder's knowledge about one symbol.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// Not looked at since its content changed.
+    /// The symbol has not been tested since its contents last changed.
     Changed,
-    /// Looked at: no single item.
+    /// The symbol has been tested, and does not hold exactly one item.
     Seen,
-    /// Its last item was found.
+    /// The symbol's last item has been extracted.
     Empty,
 }
 
@@ -235,21 +255,23 @@ impl Symbol {
     }
 }
 
-/// An item and what is computed from it.
+/// An item with the hashes derived from it.
 #[derive(Clone, Copy)]
 struct Hashed {
     item: u64,
-    /// The start of the row.
+    /// The seed for the pseudorandom sequence of the item's symbol indices.
     mixed: u64,
     check: u64,
 }
 
-/// Odd, with its bits well spread: multiplying by it moves each bit into all higher ones.
+/// An odd multiplier with evenly distributed bits, so that each input bit affects all higher output
+/// bits.
 const SPREAD: u64 = 0xD6E8_FEB8_6659_FD93;
 
 impl Hashed {
-    /// Items are counters and ids, not random, and their XOR is known to the wire: both the row and the check must come from
-    /// something in which neither the order nor the XOR of items is left. The mixing is a bijection, so no two items share it.
+    /// Hashes an item. Items are ids and sequence numbers rather than random values, so the hashes
+    /// must preserve neither their order nor their XOR. The mixing is a bijection, so distinct
+    /// items get distinct seeds.
     fn of(item: u64) -> Self {
         let mixed = spread(spread(item.wrapping_add(0x9E37_79B9_7F4A_7C15)));
         let mixed = mixed ^ mixed >> 32;
@@ -257,12 +279,13 @@ impl Hashed {
         Self { item, mixed, check }
     }
 
-    /// The share of the check that each symbol carries: the highest bits, which depend on all others.
+    /// Returns the 16-bit checksum stored in symbols. It uses the highest bits of the full
+    /// checksum, which depend on all input bits.
     fn symbol_check(&self) -> u16 {
         (self.check >> 48) as u16
     }
 
-    /// The symbols, of the first `symbols`, that the item is in.
+    /// Iterates over the indices below `symbols` of the symbols that contain this item.
     fn row(&self, symbols: usize) -> Row {
         Row { state: self.mixed, next: 0, symbols: symbols as u64 }
     }
@@ -272,18 +295,22 @@ fn spread(bits: u64) -> u64 {
     (bits ^ bits >> 32).wrapping_mul(SPREAD)
 }
 
-/// The indices of the symbols that an item is in, ascending.
+/// An iterator over the indices of the symbols that contain an item, in ascending order.
 ///
-/// With a probability of `1 / (1 + k/2)` for each index `k`, an item in symbol `i` is in none from `i + 1` to `j` with
-/// the probability `(i + 1)(i + 2) / (j + 1)(j + 2)`, very nearly `((2i + 3) / (2j + 3))²`. The greater `u` of two
-/// random numbers from 0 to 1 is below `x` with the probability `x²`. So the next index is the least `j` for which
-/// `2j + 3` reaches `(2i + 3) / u`: one division, no root. What is neglected takes 4 % off the probability of index 1,
-/// 2 % off that of index 2, and less than 1 % from index 4 on.
+/// An item is in symbol `k` with probability `1 / (1 + k/2)`. After symbol `i`, it therefore skips
+/// all of `i + 1..=j` with probability `(i + 1)(i + 2) / (j + 1)(j + 2)`, approximately `((2i + 3)
+/// / (2j + 3))²`. The maximum `u` of two uniform numbers in 0 to 1 is below `x` with probability
+/// `x²`. So the next index is the smallest `j` with `2j + 3 >= (2i + 3) / u`, which needs one
+/// division and no square root.
+///
+/// The approximation lowers the probability of index 1 by 4 %, of index 2 by 2 %, and of indices
+/// from 4 on by less than 1 %.
 struct Row {
-    /// The source of random numbers.
+    /// State of the pseudorandom number generator.
     state: u64,
     next: u64,
-    /// At most [`MAX_SYMBOLS`], so that no product below exceeds 50 bits.
+    /// Length of the sketch. It is at most [`MAX_SYMBOLS`], so no product in `next` exceeds 50
+    /// bits.
     symbols: u64,
 }
 
@@ -297,11 +324,13 @@ impl Iterator for Row {
         }
         let index = self.next;
         self.state = spread(self.state);
-        // In units of 2^-32, and never 0.
+        // The maximum of two uniform random numbers, as a non-zero fixed-point value in units of
+        // 2^-32.
         let greater = (self.state >> 32).max(self.state & 0xFFFF_FFFF) + 1;
         let reach = (2 * index + 3) << 32;
         self.next = if reach >= greater * (2 * self.symbols + 1) {
-            // The division would say so too, but most items end here and it is what costs.
+            // The next index is past the end. This is the common case, so it is detected without
+            // the expensive division.
             self.symbols
         } else {
             ((reach / greater - 1) / 2).max(index + 1)
@@ -327,7 +356,7 @@ mod tests {
             mine.contains(&item)
         });
         if let Some(Difference { mine, theirs }) = &difference {
-            assert_eq!(asked, mine.len() + theirs.len(), "asked more than once for an item");
+            assert_eq!(asked, mine.len() + theirs.len(), "is_mine must be called once per item");
         }
         difference
     }
@@ -339,13 +368,15 @@ mod tests {
         }
     }
 
-    /// Items as they come: counters of a few writers, near to each other and with most bits alike.
+    /// Generates realistic items: consecutive sequence numbers of seven writers, which share most
+    /// of their bits.
     fn structured(seed: u64) -> impl Iterator<Item = u64> {
         (0..).map(move |n| ((n % 7) << 56) + (seed << 16) + n / 7)
     }
 
-    /// How many of `trials` differences of this size the first `symbols` symbols tell; half of the items on either
-    /// side. What both sides have cancels out exactly, so it is left out.
+    /// Returns in how many of `trials` a difference of the given size is decoded from `symbols`
+    /// symbols. Each side holds half of the items. Common items are omitted, since they cancel out
+    /// exactly.
     fn decoded(trials: u64, differences: usize, symbols: usize) -> u64 {
         (0..trials)
             .filter(|&trial| {
@@ -370,7 +401,7 @@ mod tests {
     #[test]
     fn two_thousand_differences_in_1_45_symbols_each() {
         assert!(decoded(40, 2_000, 2_900) >= 38);
-        assert_eq!(decoded(10, 2_000, 2_500), 0, "fewer than the theory allows: not the symbols of this code");
+        assert_eq!(decoded(10, 2_000, 2_500), 0, "decoded with fewer symbols than the theory allows");
     }
 
     #[test]
@@ -391,14 +422,15 @@ mod tests {
         for (index, &count) in members.iter().enumerate() {
             let wanted = items as f64 / (1.0 + index as f64 / 2.0);
             let neglected = 0.05 / (1.0 + index as f64).powi(2) * 4.0;
-            // Five standard deviations, and what the doc of `Row` says is neglected.
+            // Allow five standard deviations, plus the approximation error documented on
+            // `SymbolIndices`.
             let off = (f64::from(count) - wanted).abs();
             assert!(off <= 5.0 * wanted.sqrt() + wanted * neglected, "{count} items in symbol {index}, not {wanted}");
         }
         assert_eq!(members[0] as usize, items);
     }
 
-    /// Two builds for different machines must agree; these numbers are from the first.
+    /// Golden test: builds for different platforms and versions must produce identical sketches.
     #[test]
     fn sketches_never_change() {
         let sketch = Sketch::of([0, 1, 2, u64::MAX].into_iter(), 3);
@@ -443,7 +475,7 @@ mod tests {
         assert_eq!(Sketch::of([].into_iter(), usize::MAX).symbols(), MAX_SYMBOLS);
     }
 
-    /// Any two sets that share some items.
+    /// Generates two arbitrary sets that overlap.
     fn sets() -> impl Strategy<Value = (BTreeSet<u64>, BTreeSet<u64>)> {
         let item = || prop_oneof![0..64_u64, any::<u64>(), (0..4_u64, 0..32_u64).prop_map(|(w, n)| w << 32 | n)];
         let set = move || prop::collection::btree_set(item(), 0..40);
@@ -473,7 +505,7 @@ mod tests {
             }
         }
 
-        /// Decoding ends, and what it says agrees with the bytes: its own sketch is what came.
+        /// Decoding a corrupted sketch terminates, and any result re-encodes to that same sketch.
         #[test]
         fn any_sketch_is_decoded_or_not(
             (mine, theirs) in sets(), symbols in 1..40_usize, noise in prop::collection::vec(any::<u64>(), 0..40),
@@ -482,7 +514,8 @@ mod tests {
             for (number, &bits) in noise.iter().enumerate() {
                 let hashed = Hashed::of(bits);
                 forged.total ^= hashed.check;
-                // In one symbol only, or as it should be but for one.
+                // Corrupt the sketch: add the item either to a single symbol, or to its proper
+                // symbols with one symbol flipped.
                 for index in hashed.row(symbols).skip(number % 2 * 1000).chain([bits as usize % symbols]) {
                     forged.symbols[index].toggle(&hashed);
                 }
@@ -511,7 +544,8 @@ mod tests {
         }
     }
 
-    /// Prints what encoding and decoding cost, and how often decoding fails for want of symbols and of check bits.
+    /// Prints the time for encoding and decoding, and the success rate of decoding for several
+    /// sketch sizes.
     #[test]
     #[ignore = "a measurement, which needs a release build and a person to read it"]
     fn costs_and_odds() {

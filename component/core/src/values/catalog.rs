@@ -1,19 +1,20 @@
-//! The system catalogs: replicated like keys, and hidden from clients. Each is a map with a reserved name, whose entries are JSON.
+//! System catalogs, which are replicated like ordinary keys but hidden from clients. Each catalog
+//! is a map with a reserved name and JSON entries.
 
 use std::rc::Rc;
 
 use super::cell::{Cell, DataType};
 
-/// A system catalog.
+/// Identifies one of the hidden, replicated maps that hold the database's own metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Catalog {
     /// The definitions of views.
     Views,
     /// The definitions of triggers.
     Triggers,
-    /// How far the triggers have got that have fired.
+    /// The execution progress of triggers that have fired.
     Runs,
-    /// The rights to decrement bounded counters that replicas have leased.
+    /// The leases that allow replicas to decrement bounded counters.
     Rights,
 }
 
@@ -27,7 +28,7 @@ impl Catalog {
         }
     }
 
-    /// The cell for the view, trigger or counter of this name.
+    /// Returns the cell that stores this catalog's record for the view, trigger or counter `name`.
     pub fn cell(self, name: &str) -> Cell {
         Cell {
             name: self.key().into(),
@@ -38,7 +39,8 @@ impl Catalog {
         }
     }
 
-    /// The inverse of [`Self::cell`].
+    /// Returns the catalog and record name of a cell built by [`Self::cell`], or `None` for any
+    /// other cell.
     pub fn of(cell: &Cell) -> Option<(Self, &Rc<str>)> {
         let (DataType::Catalog, [name]) = (cell.leaf, &cell.path[..]) else { return None };
         let all = [Self::Views, Self::Triggers, Self::Runs, Self::Rights];

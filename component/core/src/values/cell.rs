@@ -1,4 +1,5 @@
-//! What an entry belongs to: a key, and within a map the path to the field.
+//! Cells, the locations of entries. A cell consists of a key, a type and, within a map, the path to
+//! a field.
 
 use std::rc::Rc;
 
@@ -7,14 +8,15 @@ use super::payload::expiry;
 use crate::ids::digest::hash;
 
 impl DataType {
-    /// The part of a payload by which a cell's entries are ordered and found: the element of a set; nothing for others,
-    /// whose entries stand in the order of their dots.
-    // Called in each step of a search, where a call in WebAssembly costs more than the body.
+    /// Returns the part of a payload by which a cell's entries are sorted and searched. For sets
+    /// this is the element. For other types it is empty, and entries are sorted by dot only.
+    // Always inlined: this runs in every step of a binary search, and in WebAssembly the call costs
+    // more than the body.
     #[inline(always)]
     pub fn element(self, payload: &[u8]) -> &[u8] {
         match self {
             Self::GSet | Self::OrSet => payload,
-            // The first byte tells whether it was added or removed.
+            // Skip the first byte, which records whether the element was added or removed.
             Self::RwSet | Self::TwoPSet => &payload[1..],
             Self::Expiry => expiry::target_of(payload),
             _ => &[],
@@ -22,61 +24,68 @@ impl DataType {
     }
 }
 
-/// See [`Cell::type_number`].
+/// Flag that [`Cell::type_number`] sets for a cell that belongs to a pair rather than a map.
 pub const IN_PAIR: u8 = 0x80;
 
-/// The longest name of a key or of a map's field, in bytes; the shortest is 1.
+/// Maximum length in bytes of a key name or map field name. Names must not be empty.
 pub const NAME_MAX_BYTES: usize = 1024;
-/// The most fields on a path in a map.
+/// Maximum number of fields in a path into nested maps.
 pub const PATH_MAX_FIELDS: usize = 32;
-/// The most bytes of all names on a path in a map.
+/// Maximum total length in bytes of the field names in a path.
 pub const PATH_MAX_BYTES: usize = 2048;
 
-/// Where an entry belongs. A key of a plain type is one cell; a map is one cell for each of its leaves. Beside each may stand
-/// others, for its expiry, its baselines, its repeats and its sums.
+/// The location of an entry. A key of a simple type is one cell, and a map has one cell per leaf
+/// field. Each of these may have companion cells for metadata: TTLs, baselines, repeats and folded
+/// sums.
 ///
-/// The order, by name first, makes a key, a map's subtree and all keys with a prefix contiguous ranges.
+/// Cells sort by name first, so a key, a subtree of a map, and all keys with a common prefix are
+/// each a contiguous range.
 ///
-/// Invariant: the path is empty exactly if `key_type` has no fields, and then `leaf` is `key_type` or no type of the API; a leaf
-/// never has fields, and a `key_type` is always a type of the API.
+/// Invariant: `path` is empty if and only if `key_type` has no fields, and `leaf` is then
+/// `key_type` or an internal type. `leaf` never has fields, and `key_type` is never an internal
+/// type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Cell {
     /// The key's name.
     pub name: Rc<str>,
     /// The key's type.
     pub key_type: DataType,
-    /// The fields from the map's root to the leaf.
+    /// The field names from the top of the map down to the leaf. Empty for keys without fields.
     pub path: Vec<Rc<str>>,
-    /// The type of what the cell holds.
+    /// The type of the entries in this cell.
     pub leaf: DataType,
-    /// 0 in the *base cell*. A counter with a TTL counts in *generation cells*, so that a writer can
-    /// start again at zero while its expired total is still stored. Then this is the creation time
-    /// in milliseconds since 1970. Baselines, repeats and sums have the generation of their totals.
+    /// 0 for the *base cell*. For a *generation cell*, its creation time in Unix milliseconds.
+    ///
+    /// A counter with a TTL uses generation cells, so that a writer can restart at zero while its
+    /// expired total is still stored. Baselines, repeats and sums have the generation of the totals
+    /// that they refer to.
     pub generation: u64,
 }
 
 impl Cell {
-    /// The only cell of a key of a plain type. For a map it is the lower end of the map's range, and holds nothing.
+    /// Returns the cell of a key without fields. For a map, the result holds no entries and serves
+    /// as the lower bound of the map's cells.
     pub fn of_key(name: &str, key_type: DataType) -> Self {
         Self { name: name.into(), key_type, path: Vec::new(), leaf: key_type, generation: 0 }
     }
 
-    /// The same cell in another generation.
+    /// Returns a copy of this cell with the given generation.
     pub fn in_generation(&self, generation: u64) -> Self {
         Self { generation, ..self.clone() }
     }
 
-    /// The same cell in generation 0.
+    /// Returns the base cell, a copy of this cell with generation 0.
     pub fn base(&self) -> Self {
         self.in_generation(0)
     }
 
-    /// Whether the two differ at most in their generation.
+    /// Returns whether the two cells are equal apart from their generations.
     pub fn has_base(&self, other: &Self) -> bool {
         (self.leaf, self.key_type, &self.name, &self.path) == (other.leaf, other.key_type, &other.name, &other.path)
     }
 
-    /// Whether the invariant and the bounds hold; false for what only a broken or hostile frame can bring.
+    /// Returns whether the cell satisfies the type's invariant and the size limits. Only a corrupt
+    /// or malicious frame can contain an invalid cell.
     pub fn is_valid(&self) -> bool {
         let is_name = |name: &str| (1..=NAME_MAX_BYTES).contains(&name.len());
         let form = match self.key_type {
@@ -98,51 +107,58 @@ impl Cell {
             && self.path.iter().map(|field| field.len()).sum::<usize>() <= PATH_MAX_BYTES
     }
 
-    /// The cell with the deadlines of this one, for all its generations.
+    /// Returns the companion cell that stores the TTLs of this cell, for all of its generations.
     pub fn expiry(&self) -> Self {
         Self { leaf: DataType::Expiry, generation: 0, ..self.clone() }
     }
 
-    /// The cell with the baselines of this counter.
+    /// Returns the companion cell that stores this counter's baselines, the amounts that were
+    /// deleted from writers' totals.
     pub fn baselines(&self) -> Self {
         Self { leaf: DataType::Baseline, ..self.clone() }
     }
 
-    /// The cell with what repeated requests added to this counter.
+    /// Returns the companion cell that stores this counter's repeats, which cancel duplicate
+    /// increments from retried requests.
     pub fn repeats(&self) -> Self {
         Self { leaf: DataType::Repeat, ..self.clone() }
     }
 
-    /// The cell with what folded writers have added to this counter.
+    /// Returns the companion cell that stores the summed totals of this counter's garbage-collected
+    /// writers.
     pub fn sums(&self) -> Self {
         Self { leaf: DataType::Fold, ..self.clone() }
     }
 
-    /// Whether it holds values, and not metadata of another cell.
+    /// Returns whether this cell holds user values rather than internal metadata.
     pub fn has_value(&self) -> bool {
         !self.leaf.is_hidden()
     }
 
-    /// Whether the cell is a leaf of the map field with this path, whatever the field's type.
+    /// Returns whether this cell is the map field at `path` or is nested below it, regardless of
+    /// type.
     pub fn is_under(&self, path: &[Rc<str>]) -> bool {
         self.path.starts_with(path)
     }
 
-    /// A hash by which a client names a cell that it has read.
+    /// Returns a stable 32-bit hash, which identifies the cell in the observed context that a
+    /// client sends back after a read.
     pub fn hash(&self) -> u32 {
         let texts = [&self.name].into_iter().chain(&self.path).map(|text| text.as_bytes());
         let generation = self.generation.to_be_bytes();
         let generation = (self.generation > 0).then_some(&generation[..]);
-        // The lower half is as good as the whole.
+        // Truncating is fine, since all bits of the hash are equally well mixed.
         hash(texts.chain([&[self.type_number()][..]]).chain(generation)) as u32
     }
 
-    /// The number of its leaf's type, marked if it is in a pair: a map of the same name may have the same path.
+    /// Returns the wire number of the leaf type, with `IN_PAIR` set if the key is a pair. The flag
+    /// distinguishes the cell from a map's cell with the same name and path.
     pub fn type_number(&self) -> u8 {
         self.leaf as u8 | if self.key_type == DataType::Pair { IN_PAIR } else { 0 }
     }
 
-    /// Bytes that the cell takes on the heap and on the wire, roughly.
+    /// Estimates the size in bytes of the cell's name, path and generation, both in memory and on
+    /// the wire.
     pub fn text_bytes(&self) -> usize {
         let generation = if self.generation > 0 { 10 } else { 0 };
         generation + self.name.len() + self.path.iter().map(|field| field.len() + 8).sum::<usize>()

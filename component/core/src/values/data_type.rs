@@ -1,12 +1,12 @@
 //! The CRDT types, and the internal types of bookkeeping entries.
 
-/// The types of values. The numbers stand on the wire: never change one.
+/// The type of a key or cell. The discriminants are part of the wire format and must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum DataType {
     /// Grow-only counter.
     GCounter = 1,
-    /// Counter.
+    /// Counter that supports increments and decrements.
     PnCounter = 2,
     /// Grow-only set.
     GSet = 3,
@@ -22,36 +22,41 @@ pub enum DataType {
     EwFlag = 8,
     /// Disable-wins flag.
     DwFlag = 9,
-    /// Greatest number.
+    /// Register that keeps the greatest number written.
     MaxRegister = 10,
-    /// Least number.
+    /// Register that keeps the smallest number written.
     MinRegister = 11,
-    /// Nested map.
+    /// Map whose fields are CRDTs, including nested maps.
     Map = 12,
-    /// Register that keeps the first value.
+    /// Register that keeps the first value written.
     IVar = 13,
-    /// When something ends. No type of the API: such a cell stands beside the one whose entries end (see `types/expiry.rs`).
+    /// Internal type for TTL deadlines, stored in a companion cell of the expiring value (see
+    /// `types/expiry.rs`).
     Expiry = 14,
-    /// How much of a writer's total was deleted. No type of the API: such a cell stands beside a counter (see `store/baselines.rs`).
+    /// Internal type that records how much of a writer's counter total was deleted (see
+    /// `store/baselines.rs`).
     Baseline = 15,
-    /// What a repeated request added to a writer's total. No type of the API: such a cell stands beside a counter (see `store/repeats.rs`).
+    /// Internal type that cancels a duplicate counter increment caused by a retried request (see
+    /// `store/repeats.rs`).
     Repeat = 16,
-    /// What folding writes. No type of the API (see `values/payload/fold.rs`).
+    /// Internal type for the entries of folding, the garbage collection of dead writers (see
+    /// `values/payload/fold.rs`).
     Fold = 17,
-    /// Counter that never falls below zero.
+    /// Bounded counter, which never falls below zero.
     BCounter = 18,
-    /// Counter of lexicographic pairs. Here a `pncounter` is one too: of each writer the total with the greatest dot counts.
+    /// Lexicographic counter. It is stored like a `pncounter`: for each writer, the total with the
+    /// greatest dot counts.
     LexCounter = 19,
-    /// Set in which a removal is final.
+    /// Two-phase set, in which a removed element can never be added again.
     TwoPSet = 20,
-    /// Two values: a map with the fields `fst` and `snd`.
+    /// Pair of two CRDTs, stored as a map with the fields `fst` and `snd`.
     Pair = 21,
-    /// Views, triggers and rights. No type of the API (see `values/catalog.rs`).
+    /// Internal type for views, triggers and counter leases (see `values/catalog.rs`).
     Catalog = 22,
 }
 
 impl DataType {
-    /// All types of the API, in the order of their numbers.
+    /// All types that clients can use, ordered by wire number.
     pub const ALL: [Self; 17] = [
         Self::GCounter,
         Self::PnCounter,
@@ -72,10 +77,10 @@ impl DataType {
         Self::Pair,
     ];
 
-    /// The types of metadata.
+    /// The internal metadata types, which clients cannot use.
     const HIDDEN: [Self; 5] = [Self::Expiry, Self::Baseline, Self::Repeat, Self::Fold, Self::Catalog];
 
-    /// The type's name in the HTTP API.
+    /// Returns the type's name in the HTTP API.
     pub fn name(self) -> &'static str {
         match self {
             Self::GCounter => "gcounter",
@@ -103,52 +108,54 @@ impl DataType {
         }
     }
 
-    /// The type of this name.
+    /// Looks up a client-visible type by its name in the HTTP API.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|data_type| data_type.name() == name)
     }
 
-    /// The type of this number on the wire.
+    /// Looks up a type, including the internal ones, by its wire number.
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().chain(Self::HIDDEN).find(|data_type| *data_type as u8 == number)
     }
 
-    /// Whether of each writer's entries in a cell only the newest counts, which its own next write replaces.
+    /// Returns whether this is a counter type. A counter keeps one running total per writer, which
+    /// each of that writer's updates replaces.
     pub fn is_counter(self) -> bool {
         matches!(self, Self::GCounter | Self::PnCounter | Self::BCounter | Self::LexCounter)
     }
 
-    /// Whether its value depends on entries that a write leaves in place.
+    /// Returns whether the value can depend on older entries that a write leaves in place.
     pub fn merges_entries(self) -> bool {
         self.is_counter() || matches!(self, Self::MaxRegister | Self::MinRegister | Self::IVar)
     }
 
-    /// Whether it is no type of the API.
+    /// Returns whether this is an internal metadata type, which clients cannot use.
     pub fn is_hidden(self) -> bool {
         Self::HIDDEN.contains(&self)
     }
 
-    /// Whether a key of this type has a cell for each of its fields.
+    /// Returns whether a key of this type consists of fields, each stored in a separate cell.
     pub fn has_fields(self) -> bool {
         matches!(self, Self::Map | Self::Pair)
     }
 
-    /// Whether a field may have this type.
+    /// Returns whether a field of a map or pair may have this type.
     pub fn can_be_field(self) -> bool {
         !matches!(self, Self::BCounter | Self::Pair)
     }
 
-    /// Whether it is a set whose removals are entries.
+    /// Returns whether this is a set type that stores removals as explicit entries.
     pub fn keeps_removals(self) -> bool {
         matches!(self, Self::RwSet | Self::TwoPSet)
     }
 
-    /// Whether an entry begins with the time of a hybrid logical clock.
+    /// Returns whether payloads of this type start with a hybrid logical clock timestamp.
     pub fn has_clock(self) -> bool {
         matches!(self, Self::LwwRegister | Self::IVar | Self::Expiry)
     }
 
-    /// Whether a cell's entries are elements.
+    /// Returns whether the entries of this type are indexed by element. This holds for sets and for
+    /// expiry cells.
     pub fn is_set(self) -> bool {
         matches!(self, Self::GSet | Self::OrSet | Self::RwSet | Self::TwoPSet | Self::Expiry)
     }

@@ -1,5 +1,6 @@
-//! JSON (RFC 8259) as clients send it. `serde_json` checks the grammar and finds the parts; each number stays the text that
-//! was sent, where its own `Value` would round it to 64 bits.
+//! Parses JSON (RFC 8259) from clients without losing numeric precision. `serde_json` validates the
+//! syntax and splits arrays and objects, but numbers keep their original text, because
+//! `serde_json::Value` would round them to 64 bits.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -10,43 +11,44 @@ use serde_json::value::RawValue;
 use crate::refusal::{Refusal, excerpt, quoted};
 use crate::values::number;
 
-/// How deep arrays and objects may nest.
+/// Maximum nesting depth of arrays and objects.
 pub const NESTING_MAX: usize = 64;
 
-/// What a value takes in memory, in bytes, beside its text.
+/// Estimated memory of one parsed value in bytes, excluding its text.
 const VALUE_BYTES: usize = 64;
 
-/// The members of an object, by name; each name once.
+/// The members of a JSON object, sorted by name and without duplicate names.
 pub type Members<'j> = Vec<(Cow<'j, str>, Json<'j>)>;
 
-/// A JSON value.
+/// A parsed JSON value that borrows from the input and preserves the exact text of numbers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Json<'j> {
     /// `null`.
     Null,
     /// `true` or `false`.
     Bool(bool),
-    /// A number, as it was written.
+    /// A number, in its original notation.
     Number(&'j str),
-    /// A text, without its escapes.
+    /// A string, with escape sequences decoded.
     Text(Cow<'j, str>),
     /// An array.
     Array(Vec<Json<'j>>),
-    /// An object.
+    /// An object, with its members sorted by name.
     Object(Members<'j>),
 }
 
-/// Checks the grammar of a whole text, at any depth, and leaves it as it is.
+/// Validates that `text` is well-formed JSON of any depth, and returns it unparsed.
 pub fn check(text: &str) -> Result<&RawValue, Refusal> {
     serde_json::from_str(text).map_err(|error| Refusal::BadJson(format!("the body is not JSON: {error}")))
 }
 
-/// The parts of an array whose grammar was checked; none if it is something else.
+/// Splits a JSON array into its unparsed elements. Returns `None` if the value is not an array.
 pub fn elements(array: &RawValue) -> Option<Vec<&RawValue>> {
     serde_json::from_str(array.get()).ok()
 }
 
-/// The member of an object, or the element of an array, whose grammar was checked.
+/// Returns the unparsed member `name` of a JSON object or, if `name` is an index, that element of
+/// an array. `value` must be well-formed JSON.
 pub fn member<'j>(value: &'j str, name: &str) -> Option<&'j str> {
     let found = match value.as_bytes().first()? {
         b'[' => *serde_json::from_str::<Vec<&RawValue>>(value).ok()?.get(name.parse::<usize>().ok()?)?,
@@ -59,12 +61,13 @@ pub fn member<'j>(value: &'j str, name: &str) -> Option<&'j str> {
     Some(found.get())
 }
 
-/// A text as JSON.
+/// Encodes `content` as a JSON string literal.
 pub fn text(content: &str) -> String {
-    serde_json::to_string(content).expect("every text can be JSON")
+    serde_json::to_string(content).expect("serialising a string cannot fail")
 }
 
-/// Appends the same, without a copy if nothing needs an escape.
+/// Appends `content` to `json` as a string literal, without a temporary allocation if nothing needs
+/// escaping.
 pub fn push_text(json: &mut String, content: &str) {
     if content.bytes().any(|byte| byte < b' ' || byte == b'"' || byte == b'\\') {
         json.push_str(&text(content));
@@ -75,18 +78,19 @@ pub fn push_text(json: &mut String, content: &str) {
     }
 }
 
-/// Reads a text whose depth and length are known to be bounded.
+/// Parses JSON without depth or memory limits. The caller must know that the input is bounded.
 pub fn read(text: &str) -> Result<Json<'_>, Refusal> {
     Json::read(check(text)?, usize::MAX, usize::MAX)
 }
 
-/// What earlier versions made of a value, which is canonical JSON: they rounded its numbers.
+/// Converts canonical JSON to the form that older versions stored, with numbers rounded to 64 bits.
 pub fn rounded(text: &str) -> String {
     read(text).expect("canonical JSON can be read").canonical(number::rounded)
 }
 
 impl<'j> Json<'j> {
-    /// Reads a value in which arrays and objects may nest so deep, and which may take so much memory.
+    /// Parses a value, and rejects it if it nests deeper than `levels` or needs more than
+    /// `max_bytes` of memory.
     pub fn read(value: &'j RawValue, levels: usize, mut most_bytes: usize) -> Result<Self, Refusal> {
         Self::read_part(value, levels, &mut most_bytes)
     }
@@ -94,7 +98,8 @@ impl<'j> Json<'j> {
     fn read_part(value: &'j RawValue, levels: usize, left_bytes: &mut usize) -> Result<Self, Refusal> {
         let text = value.get();
         let is_nested = text.starts_with(['[', '{']);
-        // Arrays and objects are searched for their parts at each depth, so their length bounds the work as well.
+        // Charge arrays and objects for their full length. They are rescanned at each nesting
+        // level, so this bounds CPU time too.
         let cost = VALUE_BYTES + if is_nested { text.len() } else { 0 };
         *left_bytes = left_bytes.checked_sub(cost).ok_or(Refusal::PayloadTooLarge)?;
         if is_nested && levels == 0 {
@@ -117,7 +122,8 @@ impl<'j> Json<'j> {
                 let mut members: Members<'j> = parts.into_iter().map(&mut read).collect::<Result<_, Refusal>>()?;
                 members.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
                 if let Some(pair) = members.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-                    // One of them would be dropped in silence.
+                    // Reject duplicate names, since one of the values would otherwise be lost
+                    // silently.
                     let twice = format!("the property {} appears twice in one object", quoted(&pair[0].0));
                     return Err(Refusal::BadRequest(twice));
                 }
@@ -130,8 +136,8 @@ impl<'j> Json<'j> {
         })
     }
 
-    /// The value without white space, members in the order of their names, texts with the fewest escapes, and numbers in
-    /// the form that `number` gives them.
+    /// Serialises the value canonically: without whitespace, with members sorted by name, and with
+    /// minimal string escapes. The function `number` formats each number.
     pub fn canonical(&self, number: fn(&str) -> Cow<'_, str>) -> String {
         let mut text = String::new();
         self.write(number, &mut text);
@@ -170,12 +176,13 @@ fn write_text(content: &str, text: &mut String) {
     text.push_str(&self::text(content));
 }
 
-/// The content of a text whose grammar was checked.
+/// Decodes a well-formed JSON string literal, removing the quotes and escape sequences.
 pub fn unescaped(json: &str) -> Result<Cow<'_, str>, Refusal> {
     if !json.contains('\\') {
         return Ok(Cow::Borrowed(&json[1..json.len() - 1]));
     }
-    // By the grammar, `\u` may stand before any four digits.
+    // The syntax check accepts `\u` followed by any four hex digits, so an unpaired surrogate is
+    // only detected here.
     serde_json::from_str(json).map(Cow::Owned).map_err(|_| {
         Refusal::BadJson(format!(
             "the text {} holds half of a surrogate pair, perhaps from truncating an emoji; \
@@ -185,7 +192,7 @@ pub fn unescaped(json: &str) -> Result<Cow<'_, str>, Refusal> {
     })
 }
 
-/// The members of an object as they stand there.
+/// The unparsed names and values of a JSON object, in input order and including duplicates.
 struct Parts<'j>(Vec<(&'j RawValue, &'j RawValue)>);
 
 impl<'de> Deserialize<'de> for Parts<'de> {

@@ -1,7 +1,7 @@
-//! Numbers as JSON writes them, to the last digit.
+//! Validates, normalises and compares JSON numbers as decimal text, without loss of precision.
 //!
-//! Earlier versions kept integers of 64 bits, and of every other number the nearest 64-bit fraction. Their replicas may be in
-//! the same cluster, and what they stored has to be found.
+//! Older versions kept 64-bit integers exactly and rounded every other number to an `f64`. Their
+//! replicas may be in the same cluster, so the values that they stored must still be found.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -11,7 +11,8 @@ use serde_json::Number;
 
 use crate::refusal::excerpt;
 
-/// Refuses a number that not everybody could read; tells why. `text` is a number by JSON's grammar.
+/// Rejects a number that common JSON parsers cannot represent, with an error message for the
+/// client. `text` must be a well-formed JSON number.
 pub fn check(text: &str) -> Result<(), String> {
     if text.parse::<i64>().is_ok() {
         return Ok(());
@@ -25,23 +26,26 @@ pub fn check(text: &str) -> Result<(), String> {
     Err(format!("the number {} {reason}; send it as a string instead", excerpt(text)))
 }
 
-/// A number as it was written: so registers keep it.
+/// Returns the number's text unchanged, which is how registers store it.
 pub fn written(text: &str) -> Cow<'_, str> {
     Cow::Borrowed(text)
 }
 
-/// The form that equal numbers share in a set. An integer stands as it is; a number with a point or an exponent has the
-/// form that `serde_json` gives 64-bit fractions, but all of its digits: `1e2` and `100.00` are `100.0`.
+/// Returns the canonical text of a number, which determines equality in sets. Integers are
+/// unchanged. A number with a decimal point or exponent is formatted as `serde_json` formats an
+/// `f64`, but with all digits: `1e2` and `100.00` both become `100.0`.
 pub fn canonical(text: &str) -> Cow<'_, str> {
     if text.contains(['.', 'e', 'E']) { Cow::Owned(Decimal::of(text).fraction()) } else { Cow::Borrowed(text) }
 }
 
-/// What earlier versions made of a number.
+/// Returns the number as older versions stored it: rounded to an `f64` unless it is a 64-bit
+/// integer.
 pub fn rounded(text: &str) -> Cow<'_, str> {
     serde_json::from_str::<Number>(text).map_or(Cow::Borrowed(text), |number| Cow::Owned(number.to_string()))
 }
 
-/// The value of a number that is whole and not negative, however it was written: `3.0` and `3e0` are 3.
+/// Parses a non-negative integer in any notation, so `3.0` and `3e0` both yield 3. Returns `None`
+/// for any other number, or on overflow.
 pub fn whole(text: &str) -> Option<u64> {
     let Decimal { negative, digits, point } = Decimal::of(text);
     let places = usize::try_from(point).ok().filter(|places| (digits.len()..=20).contains(places))?;
@@ -51,13 +55,13 @@ pub fn whole(text: &str) -> Option<u64> {
     format!("{digits:0<places$}").parse().ok().filter(|_| !negative)
 }
 
-/// The order of numbers by value; equal values of different form (`1`, `1.0`) in the order of their canonical texts, so
-/// that every replica reads the same.
+/// Compares two numbers by value. Ties such as `1` and `1.0` are broken by canonical text, so that
+/// all replicas choose the same winner.
 pub fn compare(a: &str, b: &str) -> Ordering {
     compare_values(a, b).then_with(|| canonical(a).cmp(&canonical(b)))
 }
 
-/// The order of numbers by value alone.
+/// Compares two numbers by value only, so `1` equals `1.0`.
 pub fn compare_values(a: &str, b: &str) -> Ordering {
     match (a.parse::<i64>(), b.parse::<i64>()) {
         (Ok(a), Ok(b)) => a.cmp(&b),
@@ -65,13 +69,13 @@ pub fn compare_values(a: &str, b: &str) -> Ordering {
     }
 }
 
-/// A number as 0.DIGITS × 10^point.
+/// An arbitrary-precision decimal number with the value ±0.`digits` × 10^`point`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Decimal {
     negative: bool,
-    /// Without zeros at either end; empty for zero.
+    /// The significant digits, without leading or trailing zeros. Empty if the number is zero.
     digits: String,
-    /// 0 for zero.
+    /// The decimal exponent, which is 0 if the number is zero.
     point: i64,
 }
 
@@ -88,14 +92,16 @@ impl PartialOrd for Decimal {
 }
 
 impl Decimal {
-    /// `None`: this JSON value is no number. Zero has no sign.
+    /// Parses a JSON value, or returns `None` if it is not a number. Negative zero is normalised to
+    /// zero.
     pub fn of_json(value: &str) -> Option<Self> {
         let number =
             value.starts_with(|first: char| first == '-' || first.is_ascii_digit()).then(|| Self::of(value))?;
         Some(Self { negative: number.negative && !number.digits.is_empty(), ..number })
     }
 
-    /// The whole part and the first so many places after the point, each with the sign. `None`: the former has more than `digits`.
+    /// Splits the number into its integer part and its first `places` fractional digits, both
+    /// signed. Returns `None` if the integer part has more than `digits` digits.
     pub fn split(&self, digits: i64, places: i64) -> Option<[i128; 2]> {
         let digit = |at: i64| {
             usize::try_from(at).ok().and_then(|at| self.digits.as_bytes().get(at)).map_or(0, |digit| digit - b'0')
@@ -109,7 +115,8 @@ impl Decimal {
     fn of(text: &str) -> Self {
         let (negative, text) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
         let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-        // Only a broken peer sends an exponent that does not fit; any order will do then.
+        // Client input is validated, so only a faulty peer can send an exponent that overflows. Any
+        // consistent order is acceptable in that case.
         let exponent = i64::from(exponent.parse::<i32>().unwrap_or_default());
         let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
         let all = [whole, fraction].concat();
@@ -120,7 +127,7 @@ impl Decimal {
         Self { negative, digits, point }
     }
 
-    /// The order by value: a negative zero equals zero.
+    /// Compares by numeric value, treating negative zero as equal to zero.
     fn compare(&self, other: &Self) -> Ordering {
         let sign = |number: &Self| match (number.digits.is_empty(), number.negative) {
             (true, _) => 0,
@@ -131,7 +138,7 @@ impl Decimal {
         sign(self).cmp(&sign(other)).then_with(|| if self.negative { by_size().reverse() } else { by_size() })
     }
 
-    /// The text that shows that it is no integer.
+    /// Formats the number like a float, always with a decimal point or an exponent.
     fn fraction(&self) -> String {
         let (sign, digits) = (if self.negative { "-" } else { "" }, &*self.digits);
         match self.point {

@@ -1,4 +1,5 @@
-//! The bytes of an entry.
+//! Entry payloads: the byte container, the binary format for each data type, and validation of
+//! payloads received from peers.
 
 pub mod baseline;
 mod bytes;

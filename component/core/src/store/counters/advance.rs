@@ -1,4 +1,5 @@
-//! Replacing the counts of many writers at once.
+//! Updates the inline counter totals of many writers in one pass, and batches the resulting changes
+//! to the state digest.
 
 use crate::ids::digest::{Digest, Keys, spread};
 use crate::ids::dot::WriterId;
@@ -8,8 +9,9 @@ use crate::store::writers::Writers;
 use crate::wire::tally::Count;
 
 impl Writers {
-    /// Replaces the stored count of each writer, like [`Writer::advance`], up to the first that refuses it or covers
-    /// more dots than `reach_max`. Gives how many.
+    /// Replaces the inline total of each writer with [`Writer::advance`]. Stops at the first update
+    /// that is rejected or covers more than `reach_max` earlier dots, and returns the number of
+    /// updates applied.
     pub(super) fn advance(
         &mut self,
         cell: u32,
@@ -33,7 +35,8 @@ impl Writers {
     }
 }
 
-/// The same for a contiguous run of writers, from this index on. Not inlined, so that its variables stay in registers.
+/// Applies counter updates to a contiguous slice of writers whose first index is `first`, and
+/// returns the number applied. Not inlined, so that the loop variables stay in registers.
 #[inline(never)]
 fn advance_together<'a>(
     together: &mut [Writer],
@@ -47,7 +50,7 @@ fn advance_together<'a>(
     let mut done = 0;
     for (count, writer) in counts {
         let Some(writer) = together.get_mut(writer.wrapping_sub(first) as usize) else { break };
-        // The cast holds: totals of this type are not negative.
+        // The cast is lossless because `gcounter` totals are never negative.
         if count.reach > reach_max
             || !writer.advance(cell, (count.reach.into(), count.seq.into()), count.total as u32, version, all)
         {
@@ -58,33 +61,35 @@ fn advance_together<'a>(
     done
 }
 
-/// The sum of the changes in the counter and in the root.
+/// Accumulates the effect of a batch of counter updates on the counter's value and on the state
+/// digest.
 #[derive(Debug)]
 pub(super) struct Advance<const STEPS: usize> {
-    /// How many dots are new.
+    /// Number of dots added to the causal context.
     dots: u64,
-    /// The growth of the counter.
+    /// Amount by which the counter's value has grown.
     counted: i64,
     root: Digest,
-    /// Changes that are not in `root` yet. Many writers advance between the same two sequence numbers, and the digest
-    /// change is then the sum of their ids times one number.
+    /// Changes not yet added to `root`, grouped by old and new sequence number. Many writers
+    /// advance between the same two numbers, so a whole group needs only one hash computation.
     steps: [Step; STEPS],
 }
 
-/// Writers that advanced between the same two sequence numbers.
+/// A group of writers that all advanced from the same old sequence number to the same new one.
 #[derive(Clone, Copy, Debug, Default)]
 struct Step {
-    /// Both sequence numbers; 0: none.
+    /// The old and the new sequence number packed together, or 0 if the group is unused.
     dots: u32,
     writers: u32,
     keys: Keys,
 }
 
-/// Enough that writers which started within ten minutes of each other and count every ten seconds do not share an entry of `steps`.
+/// Number of digest groups in a large batch. It avoids collisions between writers that started
+/// within ten minutes of each other and increment every ten seconds.
 const MANY: usize = 64;
 
 impl<const STEPS: usize> Advance<STEPS> {
-    /// Of no writer.
+    /// Creates an empty accumulator.
     pub fn new() -> Self {
         Self { dots: 0, counted: 0, root: Digest::default(), steps: [Step::default(); STEPS] }
     }
@@ -93,7 +98,7 @@ impl<const STEPS: usize> Advance<STEPS> {
     pub fn add(&mut self, writer: WriterId, before: u32, last: u32, counted: i64) {
         self.counted += counted;
         let place = last as usize % STEPS;
-        // Both are below [`SAVE_BLOCK`].
+        // Both sequence numbers are below `SAVE_BLOCK`, so each fits in `NEWEST_BITS` bits.
         let dots = before << NEWEST_BITS | last;
         if self.steps[place].dots != dots {
             let full = std::mem::replace(&mut self.steps[place], Step { dots, ..Step::default() });
@@ -110,11 +115,13 @@ impl<const STEPS: usize> Advance<STEPS> {
         self.dots += (last - before) * u64::from(step.writers);
         let mut change = spread(last);
         change.subtract(spread(before));
-        // Once as a live dot, and twice as the end of what was seen: see [`digest`].
+        // A writer's newest dot enters the digest three times: once as a live dot, and twice as the
+        // end of the seen interval.
         self.root.add(change.by(step.keys).times(3));
     }
 
-    /// How many dots are new, by how much the counter grew, and the change of the root.
+    /// Returns the number of new dots, the growth of the counter, and the change to the state
+    /// digest.
     pub fn end(mut self) -> (u64, i64, Digest) {
         let steps = self.steps;
         steps.into_iter().filter(|step| step.writers > 0).for_each(|step| self.settle(step));

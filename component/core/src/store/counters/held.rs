@@ -1,5 +1,5 @@
-//! Counts stored with their writers. Nearly every writer has a single short entry, which fits into memory that the
-//! writer takes anyway.
+//! Stores counter totals inline in their writer's record. Nearly every writer has a single short
+//! entry, which fits into otherwise unused bytes of that record and so needs no table slot.
 
 use super::advance::Advance;
 use crate::store::Store;
@@ -12,7 +12,8 @@ use crate::structures::codec;
 use crate::values::payload::Payload;
 
 impl Store {
-    /// Moves the only entry of a writer from the table to the writer, if it is a short count.
+    /// Moves a writer's only entry from the table into the writer's record, if the entry is a small
+    /// counter total.
     pub(in crate::store) fn hold(&mut self, writer: u32) {
         let Self { writers, table, cells, .. } = self;
         let count = |slot| {
@@ -30,12 +31,14 @@ impl Store {
         }
     }
 
-    /// Moves the entry that is stored with a writer to the table and the index of its cell, and gives its slot.
+    /// Moves a writer's inline entry, if any, back into the table and its cell's index. Returns the
+    /// new slot.
     pub(in crate::store) fn release(&mut self, writer: u32) -> Option<u32> {
         let (cell, seq, payload) = self.writers.get(writer).held()?;
         let slot = self.table.insert(Entry { payload: payload.into(), writer, cell, seq });
-        let place =
-            self.place(&self.cells[cell as usize], &[], writer, seq).expect_err("it stood with its writer alone");
+        let place = self
+            .place(&self.cells[cell as usize], &[], writer, seq)
+            .expect_err("an inline entry is not in the cell index");
         let state = &mut self.cells[cell as usize];
         state.entries.insert_at(place, slot);
         state.held -= 1;
@@ -44,8 +47,8 @@ impl Store {
         Some(slot)
     }
 
-    /// The entries of a counter that are stored with their writers. This visits all writers; the total of a counter is
-    /// known without.
+    /// Iterates over the slots of a counter's inline entries. This scans all writers, but reading
+    /// the counter's value does not need it.
     pub(in crate::store) fn held_in(&self, cell: u32) -> impl DoubleEndedIterator<Item = u32> + '_ {
         let some = (self.cells[cell as usize].held > 0).then(|| self.writers.iter());
         let held =
@@ -55,7 +58,7 @@ impl Store {
 }
 
 impl Writer {
-    /// The count stored here: its cell, sequence number and payload.
+    /// Returns the cell, sequence number and payload of the inline counter total, if there is one.
     pub fn held(&self) -> Option<(u32, u64, &[u8])> {
         match &self.state {
             State::Count { newest, payload, cell, .. } => {
@@ -65,7 +68,8 @@ impl Writer {
         }
     }
 
-    /// Stores the entry of the newest dot, if that is the only one and short enough. Gives its former slot.
+    /// Stores the writer's only live entry inline if it is small enough, and returns the table slot
+    /// that it occupied.
     pub fn hold(&mut self, entry: impl FnOnce(u32) -> Option<(u32, Payload)>) -> Option<u32> {
         let State::Plain { newest, slot, changed } = self.state else { return None };
         let (cell, payload) = (slot != NO_SLOT).then(|| entry(slot)).flatten()?;
@@ -74,22 +78,24 @@ impl Writer {
         Some(slot)
     }
 
-    /// Drops the stored entry, which is in this slot of the table now.
+    /// Discards the inline copy of an entry that has been moved to `slot` in the table.
     pub fn release(&mut self, slot: u32) {
-        let State::Count { newest, changed, .. } = self.state else { unreachable!("it holds an entry") };
+        let State::Count { newest, changed, .. } = self.state else { unreachable!("the writer has an inline entry") };
         self.state = State::Plain { newest: newest_of(newest), slot, changed };
     }
 
-    /// Stores the first count of a new writer: of a `gcounter`, with a dot below [`SAVE_BLOCK`].
+    /// Stores the first `gcounter` total of a new writer inline. `newest` must be below
+    /// [`SAVE_BLOCK`].
     pub fn begin(&mut self, cell: u32, newest: u64, total: u32, version: u32) {
-        assert!(self.is_unused() && newest < SAVE_BLOCK, "it does not begin");
-        // The cast holds, then.
+        assert!(self.is_unused() && newest < SAVE_BLOCK, "the writer must be unused and the sequence number small");
+        // The assertion above guarantees that `newest` fits in a `u32`.
         let (length, payload) = codec::short_form(total);
         self.state = State::Count { newest: beside(newest as u32, length), payload, cell, changed: version };
     }
 
-    /// Replaces the stored count of a `gcounter` by a later one of the same cell, if no dot between them is missing:
-    /// `reach` is how many dots before `last` are covered.
+    /// Replaces the inline `gcounter` total with a later total of the same cell, and returns
+    /// whether that was possible. The update covers the `reach` dots before `last`, which must
+    /// include the current entry's dot.
     #[inline(always)]
     pub(super) fn advance<const STEPS: usize>(
         &mut self,
@@ -111,13 +117,15 @@ impl Writer {
     }
 }
 
-/// The newest dot, below [`SAVE_BLOCK`], with the length of the payload in the upper bits.
+/// Packs a sequence number below [`SAVE_BLOCK`] into the low bits of a `u16`, and the payload
+/// length into the high bits.
 fn beside(newest: u32, length: usize) -> u16 {
-    // The casts hold: a block has less dots than 2^12, and the length is at most 5.
+    // The casts are lossless: the sequence number is below 2^12, and the length is at most 5.
     newest as u16 | (length as u16) << NEWEST_BITS
 }
 
-/// A dot and a payload in the form of [`State::Count`], if they fit.
+/// Converts a sequence number and a payload to the fields of [`State::Count`], or returns `None` if
+/// they are too large.
 fn held_form(newest: u64, payload: &[u8]) -> Option<(u16, [u8; HELD_BYTES_MAX])> {
     if newest >= SAVE_BLOCK || payload.len() > HELD_BYTES_MAX {
         return None;

@@ -1,4 +1,4 @@
-//! Replacing the last count of a writer by its next one.
+//! Joins a single counter update by overwriting the writer's previous total in place.
 
 use super::advance::Advance;
 use crate::ids::dot::WriterId;
@@ -12,14 +12,14 @@ use crate::values::cell::DataType;
 use crate::values::payload::total;
 use crate::wire::chunk::{ChunkEntry, ChunkPart};
 
-/// A part of a chunk with a single entry, in a counter.
+/// A chunk part whose only entry is a counter total.
 pub(super) struct NewCount<'a> {
-    /// The number of the cell in the chunk.
+    /// Index of the counter in the chunk's list of cells.
     pub cell: u32,
     pub leaf: DataType,
     pub seq: u64,
     pub payload: &'a [u8],
-    /// All dots that the part covers. Only that of the entry is live.
+    /// The intervals of sequence numbers that the part covers. Only `seq` is live.
     pub spans: &'a [(u64, u64)],
 }
 
@@ -32,7 +32,8 @@ impl<'a> NewCount<'a> {
 }
 
 impl Store {
-    /// Joins a part of a chunk if it is the next or the first count of its writer. Else changes nothing, and gives false.
+    /// Joins a chunk part on the fast path if it holds its writer's first or next counter total.
+    /// Otherwise returns `false` and changes nothing.
     pub(in crate::store) fn put_count(
         &mut self,
         part: &ChunkPart,
@@ -47,7 +48,8 @@ impl Store {
         }
     }
 
-    /// Adds the count of a new writer in a `gcounter`, if the part covers all its dots.
+    /// Adds an unknown writer with its first `gcounter` total, provided that the part covers all of
+    /// the writer's dots.
     fn put_first(
         &mut self,
         writer: WriterId,
@@ -76,7 +78,8 @@ impl Store {
         true
     }
 
-    /// Replaces the last count of a writer in the same counter, if that needs no search.
+    /// Replaces a writer's previous total in the same counter. Returns `false` if that needs the
+    /// general join.
     pub(super) fn put_next(
         &mut self,
         writer: u32,
@@ -103,8 +106,9 @@ impl Store {
         is_put
     }
 
-    /// The same for a writer with several entries. Gives false, and changes nothing, if the count does not replace its
-    /// last entry. The digest of the writer is outdated until [`Self::refresh`].
+    /// Replaces a writer's previous total in the table. Returns `false` if the update does not
+    /// replace exactly one entry of the same counter. The writer's digest is stale until
+    /// [`Self::refresh`].
     fn replace_count(
         &mut self,
         writer: u32,
@@ -120,7 +124,7 @@ impl Store {
         let mut gone = new.spans.iter().flat_map(|(low, high)| state.live_within(*low, *high));
         let (Some(old), None) = (gone.next(), gone.next()) else { return false };
         drop(gone);
-        // The entry is still stored with the writer if the two dots leave a gap between them.
+        // The old entry may still be inline, if there is a gap between the old and the new dot.
         let slot = self.release(writer).unwrap_or(old.slot(writer));
         let old = Live::new(old.seq(), slot);
         if !self.replace_entry(slot, new, cells) {
@@ -130,9 +134,11 @@ impl Store {
         true
     }
 
-    /// Reuses the slot of an earlier entry, if that is in the same counter and no entry there is outdated.
+    /// Overwrites the entry in `slot` with the new total. Returns `false` if the entry belongs to
+    /// another counter, or if the counter has superseded entries.
     fn replace_entry(&mut self, slot: u32, new: &NewCount<'_>, cells: &mut KnownCells<'_>) -> bool {
-        // A new cell gets the entry in any case.
+        // Creating the cell here is safe: the general join adds the entry to it if this function
+        // fails.
         let cell = cells.index(self, new.cell);
         let state = &mut self.cells[cell as usize];
         let entry = self.table.get_mut(slot);
@@ -147,7 +153,8 @@ impl Store {
         true
     }
 
-    /// Adds up the changes by replaced counts in a counter.
+    /// Applies the accumulated effect of `count` replaced totals to the counter's value, the state
+    /// digest and `joined`.
     pub(super) fn note_advance<const STEPS: usize>(
         &mut self,
         cell: u32,

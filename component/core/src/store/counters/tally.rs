@@ -1,4 +1,5 @@
-//! Joining tallies.
+//! Joins packed counter deltas, which carry the newest totals of many writers and identify each
+//! writer by a short prefix of its id.
 
 use std::hint::select_unpredictable;
 
@@ -16,7 +17,8 @@ use crate::wire::chunk::{ChunkEntry, ChunkPart};
 use crate::wire::tally::{Count, Group, Tally, check_of, head_of};
 
 impl Store {
-    /// Joins a tally. `None`: some writer is unknown here or was confused with another, so nothing was joined.
+    /// Joins a packed counter delta. Returns `None`, without joining anything, if a writer's id
+    /// prefix is unknown or resolves to the wrong writer.
     pub fn join_tally(&mut self, tally: &Tally) -> Option<Joined> {
         self.writers.expect_walk();
         self.put_writers_in_order();
@@ -44,7 +46,8 @@ impl Store {
         Some(joined)
     }
 
-    /// Replaces stored counts of one counter, up to the first that cannot be replaced so. Gives how many.
+    /// Replaces the inline totals of one counter until an update needs the slower path. Returns the
+    /// number of updates applied.
     fn advance_counts(
         &mut self,
         counts: &[Count],
@@ -87,7 +90,8 @@ impl Store {
         }
     }
 
-    /// Appends the indices of the writers of a group.
+    /// Resolves the id prefixes of a group to writer indices, and appends those to `resolved`.
+    /// Returns `None` if a prefix is unknown or the checksum does not match.
     fn resolve(&self, group: &Group, meant: &mut Vec<u32>) -> Option<()> {
         let Group { era, head_bits, ref heads, check, .. } = *group;
         let first = u128::from(era.0) << 96;
@@ -99,17 +103,19 @@ impl Store {
         let resolve = if heads.len() < self.writers.len() / SEARCH_COST { resolve_few } else { resolve_many };
         known.in_runs(|first, run| {
             if next < end {
-                let window = meant[next..].first_chunk_mut().expect("it is as long as the heads and a window");
+                let window = meant[next..].first_chunk_mut().expect("the buffer is padded by one window");
                 let (found, with) = resolve(window, head_bits, run, first, sum);
                 (next, sum) = (next + found, with);
             }
         });
         meant.truncate(end);
-        // Of several writers with the same head the first was taken. If it is the wrong one, the check fails.
+        // If several writers share a prefix, the first was chosen. The checksum detects a wrong
+        // choice.
         (next == end && sum == check).then_some(())
     }
 
-    /// How many random bits distinguish a writer from all others of its era that are known here: 1 to 33.
+    /// Returns how many random id bits (1 to 33) are needed to distinguish `writer` from all other
+    /// known writers of its era.
     pub fn head_bits(&self, writer: WriterId) -> u32 {
         let alike = |other: WriterId| ((other.0 ^ writer.0) << 32).leading_zeros().min(u32::BITS);
         let neighbours = self.writers.neighbours(writer).into_iter().flatten();
@@ -117,26 +123,29 @@ impl Store {
     }
 }
 
-/// How many writers can be visited in the time of one binary search.
+/// Number of writers that a linear scan visits in the time of one binary search.
 const SEARCH_COST: usize = 16;
 
-/// The heads that a run of writers may need: one each, and two more, since they are read ahead.
+/// Number of id prefixes needed to resolve one page of writers: one per writer, plus two of
+/// lookahead.
 const WINDOW: usize = PAGE + 2;
-/// Marks the end of the heads. A writer with this head, one of 2^32, may be taken for one of the group; then the check
-/// fails, and repair brings its count.
+/// Sentinel that terminates the list of id prefixes. A writer with this prefix (probability 2^-32)
+/// may be mistaken for a member of the group. The checksum then fails, and repair delivers the
+/// totals instead.
 const NO_HEAD: u32 = u32::MAX;
 
-/// Replaces heads by the indices of their writers, as far as these are in this run of up to [`PAGE`], which starts at
-/// this index. Gives how many, and the check with these writers added. Visits every writer. Not inlined, so that its
-/// variables stay in registers.
+/// Replaces id prefixes in `heads` with writer indices by scanning `run`, a slice of up to [`PAGE`]
+/// writers that starts at index `first`. Returns the number resolved and the updated checksum. Not
+/// inlined, so that the loop variables stay in registers.
 #[inline(never)]
 fn resolve_many(heads: &mut [u32; WINDOW], head_bits: u8, run: &[Writer], first: u32, mut check: u32) -> (usize, u32) {
     let [mut head, mut next, ..] = *heads;
     let mut found = 0;
     for (index, writer) in (first..).zip(run) {
-        // Whether a writer has counted is random, so a branch would be mispredicted half of the time.
+        // Matches occur at random, so this loop is branchless: a branch would be mispredicted half
+        // of the time.
         let is_meant = head == head_of(writer.id(), head_bits);
-        // Only avoids a bounds check.
+        // The modulo never changes the value. It only lets the compiler omit a bounds check.
         let place = found % PAGE;
         heads[place] = index;
         check = select_unpredictable(is_meant, check_of(check, writer.id()), check);
@@ -144,12 +153,14 @@ fn resolve_many(heads: &mut [u32; WINDOW], head_bits: u8, run: &[Writer], first:
         next = select_unpredictable(is_meant, heads[place + 2], next);
         found += usize::from(is_meant);
     }
-    // Its writer may be in the next run.
+    // Restore the first unresolved prefix, which the loop overwrote. Its writer may be in the next
+    // run.
     heads[found] = head;
     (found, check)
 }
 
-/// The same, with a binary search for each head.
+/// Resolves id prefixes like `resolve_many`, but with a binary search for each, which is faster if
+/// there are few.
 fn resolve_few(heads: &mut [u32; WINDOW], head_bits: u8, run: &[Writer], first: u32, mut check: u32) -> (usize, u32) {
     let (mut found, mut from) = (0, 0);
     let last = run.last().map(|writer| head_of(writer.id(), head_bits));

@@ -1,4 +1,5 @@
-//! The fast path against the plain one: the same chunks in the same order make the same state.
+//! Property test for the counter fast path: joining the same chunks in the same order must produce
+//! the same state as the general join.
 
 use proptest::prelude::*;
 
@@ -17,7 +18,7 @@ const COUNTERS: [(&str, DataType); 3] =
     [("a", DataType::GCounter), ("b", DataType::GCounter), ("c", DataType::PnCounter)];
 const SITES: usize = 4;
 
-/// Joins part by part, with all entries in the table.
+/// Joins a chunk without the fast path, keeping every entry in the table.
 fn join_plainly(store: &mut Store, chunk: &Chunk) -> Joined {
     let (mut joined, mut cells) = (Joined::default(), KnownCells::of(&chunk.cells));
     for part in &chunk.parts {
@@ -31,11 +32,11 @@ fn join_plainly(store: &mut Store, chunk: &Chunk) -> Joined {
     joined
 }
 
-/// A replica that counts.
+/// A simulated replica that updates counters.
 struct Site {
     writer: WriterId,
     store: Store,
-    /// What its writes told, oldest first.
+    /// The dots covered by each of this replica's writes, oldest first.
     told: Vec<DotSet>,
 }
 
@@ -46,14 +47,15 @@ impl Site {
         self.told.push(write.commit());
     }
 
-    /// What its last writes told, as far as it still holds.
+    /// Returns the delta for the last `writes` writes, extracted from the current state.
     fn last(&self, writes: usize) -> Chunk {
         let mut dots = DotSet::default();
         self.told.iter().rev().take(writes).for_each(|told| dots.extend(told));
         self.store.extract(&dots)
     }
 
-    /// Two of its last dots or one, as a piece of a response may have them.
+    /// Returns a delta with one or two recent dots, like a partial repair response. `back` holds
+    /// their offsets from the newest dot.
     fn some(&self, back: [u64; 2]) -> Chunk {
         let newest = self.store.seen(self.writer).map_or(0, |seen| seen.max());
         let seqs = back.into_iter().filter_map(|back| newest.checked_sub(back));
@@ -64,17 +66,18 @@ impl Site {
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// A site counts, and sends this many of its last writes.
+    /// A replica increments a counter and sends its last `sent` writes.
     Count { site: usize, counter: usize, by: u64, sent: usize },
-    /// A site sends some of its last dots.
+    /// A replica sends one or two of its recent dots.
     Part { site: usize, back: [u64; 2] },
-    /// A site deletes a counter as it knows it, and sends that.
+    /// A replica deletes a counter and sends the deletion.
     Delete { site: usize, counter: usize },
-    /// A site joins all that another has.
+    /// A replica joins the full state of `other`.
     Meet { site: usize, other: usize },
-    /// What was sent so many steps ago comes again.
+    /// The chunk sent this many chunks ago is delivered again.
     Again(usize),
-    /// The last writes of all sites come together, those of known writers as a tally.
+    /// The recent writes of all replicas are combined into one delta, with the totals of known
+    /// writers packed.
     Combined(usize),
 }
 
@@ -136,7 +139,7 @@ proptest! {
                     continue;
                 }
             }
-            let chunk = sent.last().expect("it was just sent");
+            let chunk = sent.last().expect("this step pushed a chunk");
             prop_assert_eq!(fast.join(chunk), join_plainly(&mut plain, chunk));
             prop_assert_eq!(fast.root(), plain.root());
         }

@@ -1,3 +1,5 @@
+//! Tests for JSON parsing and canonical serialisation, using `serde_json` as the reference.
+
 use proptest::prelude::*;
 use serde_json::Value;
 
@@ -81,7 +83,8 @@ proptest! {
         prop_assert_eq!(json, text(&content));
     }
 
-    /// What earlier versions stored of a value is what this one makes of it.
+    /// Older versions stored the output of `serde_json`, so the canonical form must match it for
+    /// all 64-bit numbers.
     #[test]
     fn a_value_of_64_bit_numbers_has_the_text_that_serde_json_gives_it(value in value()) {
         let numbers: [fn(&str) -> Cow<'_, str>; 3] = [number::written, number::canonical, number::rounded];
@@ -94,7 +97,8 @@ proptest! {
         }
     }
 
-    /// What a general parser takes is taken, and the other way round; what the grammar allows is refused by name.
+    /// The parser accepts the same inputs as `serde_json`, apart from duplicate names. Well-formed
+    /// input that is rejected gets a specific error message.
     #[test]
     fn what_is_taken_is_what_serde_json_takes(
         text in r#"([\[\]{}":, \\]|\\u[dD][89a-fA-F][0-9a-f]{2}|\\[bnu"x]|-?[01]{1,2}(\.[0-9]{0,2})?([eE][+-]?[0-9]{0,3})?|null|tru|e|"a":){0,12}"#,

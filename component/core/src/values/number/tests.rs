@@ -1,3 +1,5 @@
+//! Tests for validating, normalising and comparing JSON numbers of arbitrary precision.
+
 use proptest::prelude::*;
 
 use super::*;
@@ -54,7 +56,7 @@ fn what_not_everybody_could_read_is_refused_with_its_reason() {
 
 #[test]
 fn the_order_is_exact() {
-    // In ascending order; as 64-bit fractions several of them would be equal.
+    // These numbers are in strictly ascending order, although several would be equal as `f64`.
     let ascending = [
         "-1e300",
         "-10769150350006150715113082368",
@@ -102,7 +104,7 @@ fn what_only_a_broken_peer_sends_is_compared_all_the_same() {
     }
 }
 
-/// Numbers that earlier versions could store.
+/// Generates numbers that older versions could store: 64-bit integers and finite `f64` values.
 fn stored() -> impl Strategy<Value = Number> {
     let small = (-3000_i64..3000, -8..20).prop_map(|(digits, shift)| digits as f64 * 10_f64.powi(shift));
     prop_oneof![
@@ -112,7 +114,7 @@ fn stored() -> impl Strategy<Value = Number> {
     ]
 }
 
-/// A number in any notation.
+/// Generates the text of a JSON number in any notation.
 fn notation() -> impl Strategy<Value = String> {
     prop_oneof![
         stored().prop_map(|number| number.to_string()),

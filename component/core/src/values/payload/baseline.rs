@@ -1,25 +1,28 @@
-//! The payload of an entry that says how much of a writer's total in a counter was deleted.
+//! The payload of a baseline entry, which records how much of a writer's counter total was deleted.
 
 use super::total;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::structures::codec::{CodecError, Reader, Writer};
 use crate::values::cell::DataType;
 
-/// What a writer had counted up to one of its dots. That much is subtracted from its later totals.
+/// The deleted part of a writer's counter total. Reads subtract it from that writer's later totals.
 ///
-/// A repeat (`store/repeats.rs`) has the same form: `total` is then only what the write with that dot added.
+/// Repeat entries (`store/repeats.rs`) use the same format. There, `total` is only the amount that
+/// the write with that dot added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Baseline {
-    /// The type of the counter: a field of a map may have both.
+    /// The type of the counter. It is needed because a map can have counters of different types
+    /// under one field name.
     pub leaf: DataType,
-    /// The writer, and the last of its dots that the deletion covers.
+    /// The writer's last dot that the deletion covers.
     pub up_to: Dot,
-    /// Its total by then.
+    /// The writer's total as of that dot.
     pub total: i128,
 }
 
 impl Baseline {
-    /// The bytes: type, writer, sequence number, and the total as a `pncounter` has it.
+    /// Encodes the baseline: counter type, writer id, sequence number, and the total in `pncounter`
+    /// format.
     pub fn payload(self) -> Vec<u8> {
         let mut out = Writer::new();
         out.byte(self.leaf as u8);
@@ -29,7 +32,7 @@ impl Baseline {
         out.into_bytes()
     }
 
-    /// Reads what [`Self::payload`] wrote.
+    /// Decodes a payload produced by [`Self::payload`].
     pub fn parse(payload: &[u8]) -> Result<Self, CodecError> {
         let mut reader = Reader::new(payload);
         let leaf = DataType::from_number(reader.byte()?).filter(|leaf| leaf.is_counter());

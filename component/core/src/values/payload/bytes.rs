@@ -1,11 +1,12 @@
-//! Immutable bytes, most of them without a heap block.
+//! An immutable byte string with a small-size optimisation, used for entry payloads.
 
 use std::ops::Deref;
 
-/// Up to this many bytes stand in the entry itself, so that a set of short elements costs no heap block an element.
+/// Payloads up to this length are stored inline, so that a set of short elements needs no
+/// allocation per element.
 const INLINE_BYTES: usize = 22;
 
-/// Immutable bytes, short ones inline. 24 bytes in size.
+/// An immutable byte string that takes 24 bytes and stores short contents inline.
 #[derive(Clone)]
 pub struct Payload(Repr);
 
@@ -16,7 +17,7 @@ enum Repr {
 }
 
 impl Payload {
-    /// Bytes on the heap.
+    /// Returns the size of the heap allocation in bytes, which is 0 for an inline payload.
     pub fn heap_bytes(&self) -> usize {
         match &self.0 {
             Repr::Inline { .. } => 0,
@@ -30,7 +31,7 @@ impl From<&[u8]> for Payload {
         if source.len() <= INLINE_BYTES {
             let mut bytes = [0; INLINE_BYTES];
             bytes[..source.len()].copy_from_slice(source);
-            // The cast holds: the length is at most 22.
+            // The cast is lossless because the length is at most `INLINE_BYTES`.
             Self(Repr::Inline { len: source.len() as u8, bytes })
         } else {
             Self(Repr::Heap(source.into()))

@@ -1,13 +1,14 @@
-//! The payloads of an expiry cell: statements of a deadline, and covers.
+//! The payloads of an expiry cell: expiry entries, which set a deadline, and covers, which assign
+//! other entries to a lifetime.
 //!
 //! | form | bytes |
 //! |---|---|
-//! | plain statement | stamp (8), deadline (6), target |
-//! | statement with a span | stamp (8), deadline (6), `SPAN`, born (6), written (6), target |
+//! | plain entry | stamp (8), deadline (6), target |
+//! | entry with a span | stamp (8), deadline (6), `SPAN`, start (6), last write (6), target |
 //! | cover | stamp (8), deadline (6), `COVER`, count (2), dots (24 each), target |
 //!
-//! Numbers are big-endian. The target is the type number of the item and, in a set, its element.
-//! The last two forms need member format 6. `store/lifetime.rs` gives them their meaning.
+//! Numbers are big-endian. The target is the item's type number and, for a set, its element. The
+//! last two forms require member format 6. `store/lifetime.rs` defines their semantics.
 
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
@@ -15,73 +16,77 @@ use crate::structures::codec::CodecError;
 use crate::time::Timestamp;
 use crate::values::data_type::DataType;
 
-/// Times have 47 bits, which last until the year 6429. Bit 48 marks a lifted deadline.
+/// Exclusive upper bound of encoded times: 47 bits of milliseconds last until the year 6429. The
+/// 48th bit flags a TTL that was removed.
 pub const TIME_END: u64 = 1 << 47;
-/// The most dots in one cover, so that it fits the smallest frame.
+/// Maximum number of dots in one cover, chosen so that a cover fits in the smallest frame.
 pub const COVER_DOTS_MAX: usize = 256;
 
 const TIME_BYTES: usize = 6;
 const HEAD_BYTES: usize = Stamp::BYTES + TIME_BYTES;
 const DOT_BYTES: usize = 24;
-/// Tags after the head. Both are greater than any type number, which starts a plain target.
+/// Tags that follow the stamp and deadline. Both exceed every type number, which is what a plain
+/// expiry entry has in this position.
 const SPAN: u8 = 0x80;
 const COVER: u8 = 0x81;
 
-/// A deadline. Of several for one lifetime, the one with the greatest stamp applies.
+/// A TTL deadline. If one lifetime has several, the one with the greatest stamp applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expiry {
-    /// When it was set, by hybrid logical clock. Writes that keep a deadline keep its stamp.
+    /// The hybrid logical time at which the TTL was set. Later writes that keep the TTL also keep
+    /// this stamp.
     pub stamp: Stamp,
-    /// The deadline.
+    /// The time at which the item expires.
     pub at: Timestamp,
-    /// The item does not expire, and `at` is when the statement itself can be dropped.
+    /// Whether the TTL was removed. The item then does not expire, and `at` is the time at which
+    /// this expiry entry can be discarded.
     pub is_lifted: bool,
 }
 
-/// The time during which the writer of a statement knew the item to be alive.
+/// The period during which the writer of an expiry entry knew the item to exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// When the lifetime began.
+    /// The time at which the item's current lifetime began.
     pub born: Timestamp,
-    /// The time of its latest write.
+    /// The time of the latest write to the item.
     pub written: Timestamp,
 }
 
-/// An entry of an expiry cell.
+/// A decoded entry of an expiry cell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Form {
-    /// A statement of a deadline. Member formats before 6 have no span.
+    /// An expiry entry, which sets a deadline. The span is `None` in member formats before 6.
     Statement(Expiry, Option<Span>),
-    /// See the type.
+    /// A cover, which assigns other entries to a lifetime.
     Cover(Cover),
 }
 
-/// Assigns entries to a lifetime. It sets no deadline.
+/// Metadata that assigns entries to one lifetime of an expiring item, without setting a deadline.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cover {
-    /// A time within the lifetime.
+    /// Any time within the lifetime, which identifies it.
     pub time: Timestamp,
-    /// When to check whether the cover is still needed.
+    /// The time at which to check whether the cover is still needed.
     pub review_at: Timestamp,
-    /// A weak cover never moves an entry to a later lifetime. This is stored in the
-    /// bit that marks a lifted deadline.
+    /// Whether the cover is weak, meaning that it never moves an entry to a later lifetime. Encoded
+    /// in the bit that otherwise flags a removed TTL.
     pub is_weak: bool,
-    /// The entries. Only the first [`COVER_DOTS_MAX`] are encoded.
+    /// The dots of the covered entries. Only the first [`COVER_DOTS_MAX`] are encoded.
     pub dots: Vec<Dot>,
 }
 
 impl Expiry {
-    /// Whether an item expires sooner under this deadline than under the other.
+    /// Returns whether an item expires sooner under this deadline than under `other`.
     pub fn ends_before(self, other: Self) -> bool {
         !self.is_lifted && (other.is_lifted || self.at < other.at)
     }
 
-    /// Encodes a plain statement.
+    /// Encodes an expiry entry without a span, for the item identified by `leaf` and `element`.
     pub fn payload(self, leaf: DataType, element: &[u8]) -> Vec<u8> {
         self.encode(&[], leaf, element)
     }
 
-    /// Encodes a statement with a span.
+    /// Encodes an expiry entry with a span, which requires member format 6.
     pub fn payload_with(self, Span { born, written }: Span, leaf: DataType, element: &[u8]) -> Vec<u8> {
         self.encode(&[&[SPAN][..], &time_bytes(born, 0), &time_bytes(written, 0)].concat(), leaf, element)
     }
@@ -91,7 +96,7 @@ impl Expiry {
         [&self.stamp.to_bytes()[..], &time, middle, &[leaf as u8], element].concat()
     }
 
-    /// Decodes the head of a checked payload.
+    /// Decodes the stamp and deadline at the start of a validated payload.
     pub fn of_payload(payload: &[u8]) -> Self {
         let time = number(&payload[Stamp::BYTES..HEAD_BYTES]);
         Self { stamp: Stamp::of_payload(payload), at: Timestamp(time & (TIME_END - 1)), is_lifted: time >= TIME_END }
@@ -99,20 +104,21 @@ impl Expiry {
 }
 
 impl Cover {
-    /// A cover that only records when these entries were written, and assigns them to no lifetime.
+    /// Creates a marker: a cover that only records when the given entries were written, and assigns
+    /// them to no lifetime.
     pub fn marker(time: Timestamp, dots: Vec<Dot>) -> Self {
         Self { time, review_at: time, is_weak: false, dots }
     }
 
-    /// Whether it was made by [`Self::marker`].
+    /// Returns whether this cover was created by [`Self::marker`].
     pub fn is_marker(&self) -> bool {
         !self.is_weak && self.review_at == self.time
     }
 
-    /// Encodes it.
+    /// Encodes the cover for the item identified by `leaf` and `element`.
     pub fn payload(&self, leaf: DataType, element: &[u8]) -> Vec<u8> {
         let dots = &self.dots[..self.dots.len().min(COVER_DOTS_MAX)];
-        // The cast holds: the bound is less than 2^16.
+        // The cast is lossless because `COVER_DOTS_MAX` is below 2^16.
         let mut middle = [&[COVER][..], &(dots.len() as u16).to_be_bytes()].concat();
         for Dot { writer, seq } in dots {
             middle.extend({ writer.0 }.to_be_bytes());
@@ -124,7 +130,7 @@ impl Cover {
 }
 
 impl Form {
-    /// Decodes a checked payload.
+    /// Decodes a validated payload of an expiry cell.
     pub fn of_payload(payload: &[u8]) -> Self {
         let expiry = Expiry::of_payload(payload);
         match &payload[HEAD_BYTES..payload.len() - target_of(payload).len()] {
@@ -155,7 +161,8 @@ fn number(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |all, byte| all << 8 | u64::from(*byte))
 }
 
-/// Whether a checked payload is a plain statement, which every member format since 1 can read.
+/// Returns whether a validated payload is an expiry entry without a span, which every member format
+/// since 1 can decode.
 pub fn is_plain(payload: &[u8]) -> bool {
     payload[HEAD_BYTES] < SPAN
 }
@@ -168,23 +175,27 @@ fn find_target(payload: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// The target of a checked payload.
+/// Returns the target of a validated payload: the type number and set element of the item that it
+/// applies to.
 pub fn target_of(payload: &[u8]) -> &[u8] {
     find_target(payload).expect("payloads are checked on decoding")
 }
 
-/// Encodes a target.
+/// Encodes the target of an expiry entry or cover: the item's type number, followed by its set
+/// element.
 pub fn target(leaf: DataType, element: &[u8]) -> Vec<u8> {
     [&[leaf as u8], element].concat()
 }
 
-/// The type and the element of a target.
+/// Splits a target into the item's type and set element. Returns `None` if the type is missing or
+/// unknown.
 pub fn of_target(target: &[u8]) -> Option<(DataType, &[u8])> {
     let (number, element) = target.split_first()?;
     DataType::from_number(*number).map(|leaf| (leaf, element))
 }
 
-/// Rejects a payload that has none of the three forms. `check_element` checks the element of a set.
+/// Validates the payload of an expiry cell. If the target is a set element, `check_element`
+/// validates that element.
 pub fn check(payload: &[u8], check_element: impl FnOnce(&[u8]) -> Result<(), CodecError>) -> Result<(), CodecError> {
     const BROKEN: CodecError = CodecError::Broken("invalid deadline target");
     match find_target(payload).and_then(of_target) {

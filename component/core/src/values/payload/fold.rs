@@ -1,4 +1,6 @@
-//! The entries that folding writes (see `replica/folding/round.rs`). Sums stand beside their counters, all others in one cell, the *ledger*.
+//! The payloads written by folding, the garbage collection of dead writers (see
+//! `replica/folding/round.rs`). Sums are stored in a companion cell of their counter. All other
+//! entries share one reserved cell.
 
 use std::collections::BTreeMap;
 
@@ -9,88 +11,97 @@ use crate::structures::codec::{CodecError, Reader, Writer};
 use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
 
-/// The cell of the ledger.
+/// Returns the reserved cell that holds the replicated state of folding.
 pub fn ledger() -> Cell {
     Cell::of_key("\0folding", DataType::GCounter).sums()
 }
 
-/// An entry of folding.
+/// A decoded entry of folding, the garbage collection of dead writers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fold {
-    /// See the type.
+    /// The combined totals of dead writers in one counter.
     Sum(Sum),
-    /// See the type.
+    /// A proposal to fold all writers below a rank.
     Proposal(Proposal),
-    /// See the type.
+    /// A record of how far folding has advanced.
     Progress(Progress),
-    /// See the type.
+    /// The last sequence numbers of recently folded writers.
     Tails(Tails),
-    /// Writers that are forgotten: all their dots count as seen and removed.
+    /// Writers that have been removed from the causal context. All of their dots count as seen and
+    /// removed.
     Retired {
-        /// The rank of the first writer of the database, which tells it from other databases.
+        /// The rank of the database's first writer, which distinguishes this database from others.
         origin: Rank,
-        /// Their ranks.
+        /// The ranks of the retired writers.
         ranks: Intervals,
     },
 }
 
-/// What old writers have added to a counter. It counts while the newest of them, its *anchor*, still has its own total there.
+/// The combined totals of dead writers in a counter. The sum counts only while the newest of those
+/// writers, the *anchor*, still has its own total in the counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sum {
-    /// The type of the counter: a field of a map may have both.
+    /// The type of the counter. It is needed because a map can have counters of different types
+    /// under one field name.
     pub leaf: DataType,
-    /// Its own total is not in the sum.
+    /// The writer whose total must exist for this sum to count. That total is not included in the
+    /// sum.
     pub anchor: WriterId,
-    /// It stands for the totals of all writers from this rank up to the anchor.
+    /// The sum replaces the totals of all writers from this rank up to, but excluding, the anchor's
+    /// rank.
     pub from: Rank,
-    /// The sum of these totals.
+    /// The sum of the replaced totals.
     pub totals: i128,
-    /// The sum of their baselines and repeats.
+    /// The amount to subtract for the replaced writers' partial deletions (baselines) and duplicate
+    /// increments (repeats).
     pub deducted: i128,
 }
 
-/// What will be folded after one retention, unless a replica withdraws it.
+/// A proposal to fold old writers. It takes effect after one retention period, unless a replica
+/// withdraws it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
-    /// When it was made.
+    /// The time at which the proposal was made.
     pub at: Timestamp,
-    /// The totals of writers below this rank are to be summed.
+    /// The counter totals of writers below this rank will be replaced by sums.
     pub until: Rank,
-    /// The digest of the causal context of these writers.
+    /// The proposer's digest of the causal context of the writers below `until`.
     pub seen: Digest,
-    /// Ranks without a live entry, which are to be retired.
+    /// Ranks whose writers have no live entry, and will be removed from the causal context.
     pub empty: Intervals,
 }
 
-/// How far folding has got.
+/// Records how far the garbage collection of dead writers has advanced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// The totals of writers below this rank are summed.
+    /// The counter totals of writers below this rank have been replaced by sums.
     pub until: Rank,
-    /// How many writers were retired.
+    /// The number of writers removed from the causal context so far.
     pub retired: u64,
-    /// The digest of their causal context.
+    /// The digest of the causal context of those removed writers.
     pub seen: Digest,
 }
 
-/// The last dots of the writers that were folded last. They tell a replica that was cut off which of its writes had arrived.
+/// The last sequence numbers of the most recently folded writers. A replica that was disconnected
+/// uses them to find out which of its writes had arrived.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tails {
-    /// The first rank that it tells of.
+    /// Inclusive lower bound of the writer ranks that this record covers.
     pub from: Rank,
-    /// The first that it does not tell of any more.
+    /// Exclusive upper bound of the writer ranks that this record covers.
     pub until: Rank,
-    /// Sequence numbers by rank.
+    /// Maps a writer's rank to its last sequence number that had arrived.
     pub last: BTreeMap<Rank, u64>,
 }
 
 impl Tails {
-    /// 0: none of its dots had arrived. `None`: it does not tell.
+    /// Returns the last sequence number of `writer` that had arrived, or 0 if none had. Returns
+    /// `None` if this record does not cover the writer.
     pub fn of(&self, writer: WriterId) -> Option<u64> {
         (self.from..self.until).contains(&writer.rank()).then(|| self.last.get(&writer.rank()).copied().unwrap_or(0))
     }
 
-    /// Takes up a last dot.
+    /// Raises the recorded last sequence number for `rank` to at least `seq`.
     pub fn raise(&mut self, rank: Rank, seq: u64) {
         let last = self.last.entry(rank).or_default();
         *last = seq.max(*last);
@@ -98,14 +109,14 @@ impl Tails {
 }
 
 impl Sum {
-    /// Whether the total of this writer is in it.
+    /// Returns whether this sum includes the total of `writer`.
     pub fn covers(&self, writer: WriterId) -> bool {
         (self.from..self.anchor.rank()).contains(&writer.rank())
     }
 }
 
 impl Fold {
-    /// The bytes: the kind, then the fields in their order.
+    /// Encodes the entry as a tag for the variant, followed by its fields in order.
     pub fn payload(&self) -> Vec<u8> {
         let mut out = Writer::new();
         match self {
@@ -125,7 +136,8 @@ impl Fold {
             Self::Tails(Tails { from, until, last }) => {
                 [4, *from, *until].into_iter().for_each(|number| out.number(number));
                 last.iter().fold(0, |least, (rank, seq)| {
-                    // The upper half is a few seconds, the lower one random.
+                    // The high 32 bits of a rank delta are a few seconds, and suit a varint. The
+                    // low 32 bits are random, so they are written raw.
                     out.number((rank - least) >> 32);
                     out.raw(&((rank - least) as u32).to_be_bytes());
                     out.number(*seq);
@@ -140,7 +152,7 @@ impl Fold {
         out.into_bytes()
     }
 
-    /// Reads what [`Self::payload`] wrote.
+    /// Decodes a payload produced by [`Self::payload`].
     pub fn parse(payload: &[u8]) -> Result<Self, CodecError> {
         let reader = &mut Reader::new(payload);
         let fold = match reader.byte()? {
@@ -176,7 +188,8 @@ impl Fold {
 
 const BROKEN: CodecError = CodecError::Broken("invalid folding entry");
 
-/// In zigzag encoding, with 96 bits: concurrent increments can take a counter beyond 64.
+/// Writes an amount in 96-bit zigzag encoding. Concurrent increments can take a counter beyond 64
+/// bits.
 fn write_amount(out: &mut Writer, amount: i128) {
     let zigzag = ((amount << 1) ^ (amount >> 127)) as u128;
     out.number(zigzag as u64);
@@ -188,7 +201,8 @@ fn read_amount(reader: &mut Reader<'_>) -> Result<i128, CodecError> {
     Ok((zigzag >> 1) ^ -(zigzag & 1))
 }
 
-/// Each bound as its distance from the least that it could be.
+/// Writes intervals of ranks with delta encoding: each bound is stored as its distance from the
+/// smallest value that it could have.
 fn write_ranks(out: &mut Writer, ranks: &Intervals) {
     ranks.iter().fold(1, |least, (low, high)| {
         out.number(low - least);

@@ -1,4 +1,4 @@
-//! What the payload of an entry looks like, by the type of its cell.
+//! Validates the payload of an entry according to the type of its cell.
 
 use super::baseline::Baseline;
 use super::fold::Fold;
@@ -7,7 +7,8 @@ use crate::ids::clock::Stamp;
 use crate::structures::codec::CodecError;
 use crate::values::cell::DataType;
 
-/// Refuses a payload that is not of its type's form, so that reading never meets one.
+/// Rejects a payload that is malformed for the type `leaf`. Payloads are validated on receipt, so
+/// that reads can assume that they are well-formed.
 pub fn check(leaf: DataType, payload: &[u8]) -> Result<(), CodecError> {
     match leaf {
         DataType::GCounter | DataType::PnCounter | DataType::BCounter | DataType::LexCounter => {
@@ -37,14 +38,14 @@ pub fn check(leaf: DataType, payload: &[u8]) -> Result<(), CodecError> {
 }
 
 fn check_json(text: &[u8]) -> Result<(), CodecError> {
-    // The parser does not look into texts that it ignores.
+    // Validate UTF-8 separately, because `IgnoredAny` does not check the contents of strings.
     let text = str::from_utf8(text).map_err(|_| CodecError::Broken("a JSON value is not UTF-8"))?;
     serde_json::from_str::<serde::de::IgnoredAny>(text)
         .map(|_| ())
         .map_err(|_| CodecError::Broken("invalid JSON value"))
 }
 
-/// A payload that is JSON, as text.
+/// Returns a validated JSON payload as a string slice.
 pub fn as_text(payload: &[u8]) -> &str {
     str::from_utf8(payload).expect("payloads are checked on decoding and made from JSON here")
 }

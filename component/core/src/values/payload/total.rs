@@ -1,14 +1,15 @@
-//! The payload of a counter's entry: the total of its writer.
+//! The payload of a counter entry, which holds the running total of one writer.
 
 use super::bytes::Payload;
 use crate::structures::codec::{CodecError, Reader, Writer, short_form};
 use crate::values::cell::DataType;
 
-/// A writer's total as an increment and a decrement, of which one is 0 (of a `gcounter` the decrement, which is not
-/// stored). Only their difference counts: both sums would grow past their bounds while the total stays within its own.
+/// A writer's total as a positive and a negative part, at least one of which is 0. A `gcounter`
+/// does not store the negative part. Separate sums of all increments and decrements are not kept,
+/// since they could overflow while the total stays in range.
 type Total = (u64, u64);
 
-/// The bytes of an entry with this total, which is within the bounds of its type.
+/// Encodes a writer's total, which must be within the range of the counter type `leaf`.
 pub fn payload(leaf: DataType, total: i128) -> Payload {
     let side = |amount: i128| u64::try_from(amount.max(0)).expect("the bounds of totals fit 64 bits");
     let (up, down) = (side(total), side(-total));
@@ -24,11 +25,11 @@ pub fn payload(leaf: DataType, total: i128) -> Payload {
     Payload::from(&payload.into_bytes()[..])
 }
 
-/// What an entry adds to its cell's sum.
+/// Decodes the writer's total from a validated counter payload.
 #[inline(always)]
 pub fn amount(leaf: DataType, payload: &[u8]) -> i128 {
     match (leaf, payload) {
-        // A number of one byte, as most are.
+        // Fast path: most totals are encoded in a single byte.
         (DataType::GCounter, [total]) => (*total).into(),
         _ => long_amount(leaf, payload),
     }
@@ -39,7 +40,7 @@ fn long_amount(leaf: DataType, payload: &[u8]) -> i128 {
     i128::from(up) - i128::from(down)
 }
 
-/// Whether a payload is a counter's.
+/// Validates that `payload` is a well-formed total for the counter type `leaf`.
 pub fn check(leaf: DataType, payload: &[u8]) -> Result<(), CodecError> {
     parse(leaf, payload).map(|_| ())
 }
