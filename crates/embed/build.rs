@@ -44,7 +44,7 @@ fn watch(path: &Path) {
 fn build(root: &Path, out: &Path) -> PathBuf {
     SOURCES.iter().for_each(|source| watch(&root.join(source)));
     let mut cargo = Command::new(env::var_os("CARGO").expect("cargo sets it"));
-    // The variables of this build must not reach one for another target.
+    // Remove the outer build's Cargo variables, which are wrong for the nested WebAssembly build.
     for name in env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
         let is_for_downloads =
             ["CARGO_HOME", "CARGO_HTTP_", "CARGO_NET_", "CARGO_REGISTR"].iter().any(|it| name.starts_with(it));
@@ -59,8 +59,11 @@ fn build(root: &Path, out: &Path) -> PathBuf {
     target.join("component").join(FILE)
 }
 
-/// Cargo locks one directory per profile, and the nested build uses profiles of its own. So it can
-/// share the target directory, and `build`, `check` and xtask compile the component only once.
+/// Returns the target directory for the nested build.
+///
+/// Cargo locks one directory per profile, and the nested build uses separate profiles. It can
+/// therefore share the outer target directory, so that `build`, `check` and xtask compile the
+/// component only once.
 fn target_directory(out: &Path) -> PathBuf {
     let profile = out.ancestors().nth(3).filter(|it| it.ends_with("debug") || it.ends_with("release"));
     profile.and_then(Path::parent).map_or_else(|| out.join("target"), Path::to_owned)

@@ -9,7 +9,7 @@ fn main() {
     list_page_files(&root).expect("the files of the web page can be listed");
 }
 
-/// Writes the table that `src/page.rs` includes: the path and the content of each file.
+/// Writes the table of URL paths and file contents that `src/console.rs` includes.
 fn list_page_files(root: &Path) -> std::io::Result<()> {
     let mut rows = Vec::new();
     for (served, folder) in [("/page", "crates/server/page"), ("/client", "clients/js/src")] {

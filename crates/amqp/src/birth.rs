@@ -1,46 +1,53 @@
-//! Of two links to one inbox the later has it.
+//! Inbox takeover: when two connections consume the same inbox, the newer connection wins.
 //!
-//! A link consumes its inbox with the time of its birth as the consumer's priority, so the broker hands messages to the
-//! latest as long as that one has room ([`crate::PREFETCH`]), however long it takes a dead one's connection to end. What a
-//! dead one is handed beyond that comes again when its connection has ended. A link that finds its inbox consumed sends the
-//! earlier one a message, through the inbox itself ([`TAKE_OVER`]), and waits for it to go within [`TAKE_OVER_MAX`].
-//! This compares clocks, as leases do: who takes a name over within the clocks' difference may be the one who has to
-//! go.
+//! A connection uses its creation time as its consumer priority. The broker therefore delivers to
+//! the newest consumer as long as its prefetch window ([`crate::PREFETCH`]) has room, even if a
+//! dead connection has not timed out yet. Messages that overflow to the dead consumer are
+//! redelivered once its connection closes.
+//!
+//! A connection that finds another consumer on its inbox publishes a [`TAKE_OVER`] message to that
+//! inbox, and waits up to [`TAKE_OVER_MAX`] for the older consumer to leave. Like awake periods,
+//! this relies on wall clocks: if the two connections were created within the clock skew of each
+//! other, the newer one may lose.
 
 use std::fmt;
 use std::time::Duration;
 
-/// The `type` of a message of one link to an earlier one of the same inbox; its `message-id` is the [`Birth`] of the
-/// sender. Who finds it in its inbox and was born earlier has to go. It is published to the inbox by its name, not
-/// mandatory, not written to disk.
+/// The AMQP `type` of the message that asks an older consumer to release an inbox.
+///
+/// Its `message-id` is the sender's [`Birth`], and a receiver that was created earlier must
+/// disconnect. It is published directly to the inbox, and is neither mandatory nor persistent.
 pub const TAKE_OVER: &str = "dayfly.take-over";
 
-/// What such a message says, to people.
+/// The body of a takeover message. It is only meant for operators who inspect the queue.
 pub const TAKE_OVER_BODY: &[u8] = b"take-over";
 
-/// After this time in the inbox it finds nobody to tell, in milliseconds.
+/// The TTL of a takeover message, in milliseconds.
 pub const TAKE_OVER_TTL_MS: u64 = 60_000;
 
-/// How long a link waits for an earlier one to give up the inbox. One that is frozen is not waited for longer.
+/// How long a new connection waits for the previous consumer, which may be frozen, to release the
+/// inbox.
 pub const TAKE_OVER_MAX: Duration = Duration::from_secs(1);
 
-/// When a link was made, and which of those made in the same millisecond it is. Ordered by that.
+/// The creation time of a broker connection, with a random tie-breaker. Newer values compare
+/// greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Birth {
-    /// In milliseconds since 1970.
+    /// Milliseconds since the Unix epoch.
     pub ms: u64,
-    /// Tells those of one millisecond apart.
+    /// Breaks ties between connections created in the same millisecond.
     pub random: u64,
 }
 
 impl Birth {
-    /// Reads what [`fmt::Display`] writes; none if it is something else.
+    /// Parses the [`fmt::Display`] form. Returns `None` if the text is malformed.
     pub fn read(text: &str) -> Option<Self> {
         let (ms, random) = text.split_once('-')?;
         Some(Self { ms: ms.parse().ok()?, random: random.parse().ok()? })
     }
 
-    /// Whether a message of this type and id tells this link to go.
+    /// Returns whether a takeover message with this `message-id` comes from a newer connection, in
+    /// which case this connection must release the inbox.
     pub fn must_yield_to(&self, id: Option<&str>) -> bool {
         id.and_then(Self::read).is_some_and(|other| other > *self)
     }

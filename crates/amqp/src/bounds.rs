@@ -1,20 +1,21 @@
-//! How much the cluster's queues hold, and of what type they are.
+//! Size limits and the queue type for a cluster's RabbitMQ queues.
 
-/// On how many nodes of the broker a queue is.
+/// The RabbitMQ queue type, which determines whether a queue is replicated across broker nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum QueueType {
-    /// On one. While that is down the queue is too.
+    /// Stored on a single broker node, and unavailable while that node is down.
     #[default]
     Classic,
-    /// On several: it goes on while most of them do. The broker has to be a cluster of three nodes or more for that.
+    /// Replicated, and available while a majority of its nodes is up. Tolerating a failure requires
+    /// at least three broker nodes.
     Quorum,
 }
 
 impl QueueType {
-    /// What settings call them.
+    /// The names of the queue types in settings, in variant order.
     pub const WORDS: [&'static str; 2] = ["classic", "quorum"];
 
-    /// The type that settings call so.
+    /// Parses a queue type from its name in the settings.
     pub fn of_word(word: &str) -> Option<Self> {
         [Self::Classic, Self::Quorum]
             .into_iter()
@@ -24,25 +25,28 @@ impl QueueType {
     }
 }
 
-/// The bounds of a cluster's queues, in bytes of bodies, and their type. All replicas of a cluster have to use the same ones: the
-/// broker refuses who declares a queue with others.
+/// The type of a cluster's queues and their size limits, in bytes of message bodies.
+///
+/// All replicas of a cluster must use the same limits, because the broker rejects a redeclaration
+/// with different arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// How much an inbox holds; at it, the oldest is dropped, which costs a repair.
+    /// The capacity of an inbox. A full inbox drops its oldest messages, which repair must then
+    /// recover.
     pub inbox_bytes: u64,
-    /// How much `anyone` holds; at it, publishing fails.
+    /// The capacity of the `anyone` queue. Publishing fails while it is full.
     pub anyone_bytes: u64,
-    /// How much `combiner` holds; at it, publishing fails.
+    /// The capacity of the `combiner` queue. Publishing fails while it is full.
     pub combiner_bytes: u64,
-    /// How much the log keeps; 0: there is none. As `config.log-bytes` of the replicas. The broker drops whole
-    /// segments, of a sixteenth of it.
+    /// The capacity of the broker log, or 0 to disable it. Must match the replicas'
+    /// `config.log-bytes`. The broker trims the log in segments of a sixteenth of this size.
     pub log_bytes: u64,
-    /// What all queues but the log are made as. Those that exist keep their type.
+    /// The type of newly created queues, except the log. Existing queues keep their type.
     pub queue_type: QueueType,
 }
 
 impl Default for Bounds {
-    /// The usual bounds, no log.
+    /// Returns the default limits, with the broker log disabled.
     fn default() -> Self {
         Self {
             inbox_bytes: 16 << 20,

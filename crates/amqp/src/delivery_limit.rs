@@ -29,7 +29,8 @@ impl DeliveryLimit {
         if product.eq_ignore_ascii_case("rabbitmq") && major >= Some(4) { Self::MinusOne } else { Self::Unset }
     }
 
-    /// Returns the other form.
+    /// Returns the opposite variant, to try when a queue already exists with the other delivery
+    /// limit.
     pub fn other(self) -> Self {
         match self {
             Self::Unset => Self::MinusOne,

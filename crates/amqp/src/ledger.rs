@@ -1,30 +1,33 @@
-//! Which deliveries of a channel have been answered for, so that many can be acknowledged by one frame.
+//! Tracks the settled deliveries of an AMQP channel, so that one frame can acknowledge many of
+//! them.
 
 use std::collections::BTreeSet;
 
-/// The tags of a channel: 1, 2, … in the order of delivery, over all of its consumers.
+/// Tracks which delivery tags of a channel have been settled (acknowledged or rejected).
 ///
-/// Acknowledging *all up to* a tag is right only if none of them is held by somebody still, be it another consumer
-/// whose messages have not been looked at. So it counts what has been answered for, not what has been seen.
+/// Tags count up from 1 across all consumers of the channel. A cumulative acknowledgement is only
+/// safe if no lower tag is still being processed, possibly by another consumer. The tracker
+/// therefore records settled tags, not received ones.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    /// All tags up to this one are answered for.
+    /// All tags up to and including this one are settled.
     floor: u64,
-    /// Those above, each greater than `floor + 1`.
+    /// Settled tags beyond the first gap. Each is greater than `floor + 1`.
     above: BTreeSet<u64>,
 }
 
-/// An acknowledgement to send.
+/// A `basic.ack` to send to the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ack {
-    /// The last delivery that it is for.
+    /// The highest delivery tag that is acknowledged.
     pub tag: u64,
-    /// For all tags up to it.
+    /// Whether all lower tags are acknowledged too.
     pub multiple: bool,
 }
 
 impl Ledger {
-    /// Notes that these are answered for, and tells what has to be sent for it. Each tag is given once.
+    /// Marks `tags` as settled and returns the acknowledgements to send. Tags that are already
+    /// settled are ignored.
     pub fn answer(&mut self, tags: impl IntoIterator<Item = u64>) -> Vec<Ack> {
         let before = self.floor;
         let mut new: BTreeSet<u64> =
@@ -36,7 +39,7 @@ impl Ledger {
         let mut acks = Vec::new();
         let rest = new.split_off(&(self.floor + 1));
         match new.last() {
-            // Those between that were answered for earlier are named once more, which the broker does not mind.
+            // The cumulative ack may cover tags that were settled earlier, which the broker allows.
             Some(last) if new.len() > 1 => acks.push(Ack { tag: *last, multiple: true }),
             Some(last) => acks.push(Ack { tag: *last, multiple: false }),
             None => {}
@@ -68,7 +71,7 @@ mod tests {
         assert_eq!(ledger.answer([1, 3, 4]), [ack(1, false), ack(3, false), ack(4, false)]);
         assert_eq!(ledger.answer([6]), [ack(6, false)]);
         assert_eq!(ledger.answer([2]), [ack(2, false)]);
-        // 3 and 4 were answered for, so 5 closes the gap up to 6.
+        // Tags 3, 4 and 6 are already settled, so tag 5 closes the last gap.
         assert_eq!(ledger.answer([5, 7]), [ack(7, true)]);
     }
 

@@ -1,20 +1,25 @@
-//! What every host needs to know of a cluster's broker over AMQP 0-9-1 (RabbitMQ from 3.10 on), and no I/O: hosts that
-//! use different clients have to mean the same queues by it, or they do not share a cluster.
+//! The layout of a Dayfly cluster on an AMQP 0-9-1 broker (RabbitMQ 3.10 or later), without I/O.
 //!
-//! | route | on the broker, for a cluster `C` |
+//! Hosts use different AMQP clients, but must agree on queue names and arguments to form one
+//! cluster. This crate holds those shared definitions.
+//!
+//! | route | broker object for cluster `C` |
 //! |---|---|
-//! | `everyone` | the durable fan-out exchange `dayfly.C.everyone` |
-//! | `one(NAME)` | the durable queue `dayfly.C.node.NAME`, bound to it: expires when unused for the retention, bounded in bytes, drops its oldest |
-//! | `anyone` | the durable queue `dayfly.C.anyone`, bounded; what does not fit is refused |
-//! | `combiner` | the durable queue `dayfly.C.combiner`, bounded likewise, with a single active consumer |
-//! | `log` | the stream `dayfly.C.log`, bound to the exchange too |
+//! | `everyone` | durable fan-out exchange `dayfly.C.everyone` |
+//! | `one(NAME)` | durable inbox queue `dayfly.C.node.NAME`, bound to the exchange |
+//! | `anyone` | durable queue `dayfly.C.anyone` with competing consumers |
+//! | `combiner` | durable queue `dayfly.C.combiner` with a single active consumer |
+//! | `log` | stream `dayfly.C.log`, bound to the exchange |
 //!
-//! What the broker has is declared whenever a connection is made, so a cluster needs no set-up and heals after a purge.
-//! Queues are classic or quorum queues, as the cluster's settings say ([`QueueType`]); those that exist keep their type.
-//! Publishing is confirmed. Frames with a time to live that go to a single queue are not written to disk; all others
-//! are.
+//! All queues are bounded in bytes. A full inbox drops its oldest messages, while `anyone` and
+//! `combiner` reject new ones. An inbox expires after being unused for the retention period.
 //!
-//! Time and chance are arguments here, and nothing needs an operating system: it compiles for every target.
+//! Everything is declared on each connection, so a cluster needs no setup and recovers from a
+//! purge. New queues are classic or quorum queues, depending on [`QueueType`]; existing queues keep
+//! their type. Publisher confirms are enabled. Frames are persistent unless they have a TTL and go
+//! to a single inbox or to `anyone`.
+//!
+//! The caller supplies time and randomness, so the crate compiles for every target.
 
 mod birth;
 mod bounds;

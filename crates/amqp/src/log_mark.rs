@@ -1,39 +1,40 @@
-//! Where a reader of the log has to stop.
+//! End markers that show a reader of the broker log where to stop.
 //!
-//! A stream tells nobody where its end is. So a reader publishes a mark to the log, waits until that is confirmed, and
-//! reads from the beginning until it finds its own mark. Those of other readers are passed over.
+//! A RabbitMQ stream does not report its end offset over AMQP. A reader therefore publishes a
+//! marker to the log, waits for the confirm, and reads from the beginning until it finds that
+//! marker. It skips the markers of other readers.
 
 use std::fmt;
 
-/// The `type` of a mark; its `message-id` is the [`LogMark`].
+/// The AMQP `type` of an end marker. Its `message-id` is the [`LogMark`].
 pub const LOG_MARK: &str = "dayfly.log-end";
 
-/// What a mark says, to people.
+/// The body of an end marker. It is only meant for operators who inspect the stream.
 pub const LOG_MARK_BODY: &[u8] = b"end";
 
-/// What the log is consumed with, so that it begins at its oldest message.
+/// Consumer arguments that start reading the log at its oldest message.
 pub const LOG_START: [(&str, crate::Argument); 1] = [("x-stream-offset", crate::Argument::Word("first"))];
 
-/// One reader's mark.
+/// Identifies the end marker that one reader published to the broker log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogMark {
-    /// Tells it from the marks of others.
+    /// Distinguishes this marker from those of other readers.
     pub random: u64,
 }
 
-/// What a message of the log is.
+/// The kind of a message read from the broker log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Logged {
-    /// What somebody sent to everyone, or into the log.
+    /// A frame that was broadcast or published directly to the log.
     Message,
-    /// Where another reader was opened.
+    /// Another reader's end marker, which is skipped.
     ForeignMark,
-    /// The end, to this reader.
+    /// This reader's end marker, where reading stops.
     OwnMark,
 }
 
 impl LogMark {
-    /// What a message of this `type` and `message-id` is to this reader.
+    /// Classifies a log message by its AMQP `type` and `message-id`.
     pub fn tell(&self, kind: Option<&str>, id: Option<&str>) -> Logged {
         match kind {
             Some(LOG_MARK) if id == Some(self.to_string().as_str()) => Logged::OwnMark,

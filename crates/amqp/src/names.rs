@@ -1,24 +1,24 @@
-//! What a cluster's things are called on the broker.
+//! The names of a cluster's exchange and queues on the broker.
 
 /// The names of a cluster's exchange and queues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Names {
     prefix: String,
-    /// The exchange that everyone's inbox is bound to.
+    /// The fan-out exchange to which every inbox is bound.
     pub everyone: String,
     /// The queue with competing consumers.
     pub anyone: String,
     /// The queue with a single active consumer.
     pub combiner: String,
-    /// The stream that keeps what went to everyone.
+    /// The stream that retains broadcast frames.
     pub log: String,
 }
 
 impl Names {
-    /// The names in this cluster.
+    /// Derives the names from the cluster name.
     ///
     /// # Errors
-    /// It is not a valid cluster name; the text tells what one is.
+    /// Returns a message that describes the valid format if `cluster` is not a valid name.
     pub fn new(cluster: &str) -> Result<Self, String> {
         let is_of_name = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_.".contains(c);
         if cluster.is_empty() || cluster.len() > 64 || !cluster.chars().all(is_of_name) {
@@ -36,13 +36,13 @@ impl Names {
         })
     }
 
-    /// The inbox of the replica of this name.
+    /// Returns the name of the inbox queue of the replica `name`.
     pub fn inbox(&self, name: &str) -> String {
         format!("{}.node.{name}", self.prefix)
     }
 
-    /// What somebody who tries whether the broker permits all calls its temporary things. `random` tells it from
-    /// others.
+    /// Returns a name for the temporary objects with which `dayfly doctor` tests the broker's
+    /// permissions. `random` keeps concurrent runs apart.
     pub fn doctor(&self, random: u64) -> String {
         format!("{}.doctor.{random:016x}", self.prefix)
     }
@@ -66,9 +66,9 @@ mod tests {
     #[test]
     fn what_is_no_name_is_refused() {
         for cluster in ["", "C", "a b", "ä", &"x".repeat(65)] {
-            let reason = Names::new(cluster).expect_err("it is none");
+            let reason = Names::new(cluster).expect_err("the name is invalid");
             assert!(reason.contains("is not a valid cluster name"), "{reason}");
         }
-        Names::new(&"x".repeat(64)).expect("it is just short enough");
+        Names::new(&"x".repeat(64)).expect("64 characters are allowed");
     }
 }

@@ -1,13 +1,16 @@
-//! How much a consumer holds unacknowledged, in messages. A replica that reads all its queues and the log holds less than a
-//! thousand: beyond, CloudAMQP's shared plans cut a connection off.
+//! Prefetch counts: the maximum number of unacknowledged messages per consumer.
+//!
+//! A replica's total stays below 1,000, because CloudAMQP's shared plans close connections that
+//! exceed that number.
 
-/// Of an inbox, and of `combiner`: at 64 KiB each, 20 MiB.
+/// The prefetch count for an inbox and for `combiner`: 20 MiB if each message has 64 KiB.
 pub const PREFETCH: u16 = 320;
 
-/// Of `anyone`: few, so that a busy replica does not keep them from others.
+/// The prefetch count for `anyone`. It is small so that a busy replica does not hold requests that
+/// another replica could serve.
 pub const ANYONE_PREFETCH: u16 = 16;
 
-/// Of the log, which the broker sends ahead of its reader: two batches.
+/// The prefetch count for the broker log, which lets the broker send more than one batch ahead.
 pub const LOG_PREFETCH: u16 = 320;
 
 const _: () = assert!(2 * PREFETCH + ANYONE_PREFETCH + LOG_PREFETCH < 1_000);

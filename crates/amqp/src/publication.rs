@@ -1,24 +1,25 @@
-//! How a frame is handed to the broker.
+//! Maps a frame's route and TTL to the AMQP parameters with which it is published.
 
 use crate::Names;
 
-/// Where a frame goes, as in the contract (`types.route`), of which each host has its own copy. Replicas are named by an `N`.
+/// The destination of a frame. Mirrors the WIT type `types.route`, for which each host generates
+/// separate bindings. `N` is the type of a replica name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route<N> {
-    /// Everyone's inbox.
+    /// The inboxes of all replicas.
     Everyone,
-    /// The inbox of the replica of this name.
+    /// The inbox of the named replica.
     One(N),
-    /// One of those who serve `anyone`.
+    /// Any one replica that consumes the `anyone` queue.
     Anyone,
-    /// The one who combines.
+    /// The replica that currently acts as the combiner.
     Combiner,
-    /// The log.
+    /// The broker log.
     Log,
 }
 
 impl<N> Route<N> {
-    /// The same route, with another name for the replica.
+    /// Converts the replica name in this route with the given function.
     pub fn map<M>(self, name: impl FnOnce(N) -> M) -> Route<M> {
         match self {
             Self::Everyone => Route::Everyone,
@@ -30,36 +31,38 @@ impl<N> Route<N> {
     }
 }
 
-/// What became of a frame.
+/// The outcome of publishing a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The broker has it.
+    /// The broker accepted the frame.
     Confirmed,
-    /// Nobody would have got it.
+    /// The destination queue does not exist.
     Unroutable,
-    /// It may or may not have arrived.
+    /// The frame may or may not have reached the broker.
     Failed,
 }
 
-/// What a message is published with.
+/// The AMQP parameters for publishing one frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Publication {
-    /// The exchange; empty: the one that leads to each queue by its name.
+    /// The exchange. The empty string is the default exchange, which routes by queue name.
     pub exchange: String,
-    /// The routing key: the queue's name, or nothing for everyone.
+    /// The routing key: the queue name, or empty for a broadcast.
     pub key: String,
-    /// Whether the broker returns the message if no queue takes it: the frame is unroutable then.
+    /// Whether the broker returns the message if it cannot be routed to a queue.
     pub mandatory: bool,
-    /// Whether it is written to disk before it is confirmed (delivery mode 2; otherwise 1).
+    /// Whether the broker writes the message to disk before confirming it.
     pub persistent: bool,
-    /// After how many milliseconds in a queue it is dropped. Frames of writes have none: they must outlast any outage of the
-    /// broker, and queues are bounded in bytes.
+    /// The message TTL in milliseconds. Frames that carry writes have no TTL, because they must
+    /// survive a broker outage of any length; the queues' size limits bound them instead.
     pub expiration_ms: Option<u32>,
 }
 
 impl Publication {
-    /// How a frame of this route and time to live is published; none: it is not, since it is for the log and there is
-    /// none (`logged`). Such a frame is unroutable.
+    /// Returns the parameters for a frame with this route and TTL.
+    ///
+    /// Returns `None` if the frame is addressed to the broker log and the cluster has none
+    /// (`logged` is false). Such a frame is unroutable.
     pub fn new(route: Route<&str>, ttl_ms: Option<u32>, names: &Names, logged: bool) -> Option<Self> {
         let (exchange, key, mandatory) = match route {
             Route::Everyone => (names.everyone.clone(), String::new(), false),
@@ -74,7 +77,7 @@ impl Publication {
         Some(Self { exchange, key, mandatory, persistent, expiration_ms: ttl_ms })
     }
 
-    /// The delivery mode of AMQP.
+    /// Returns the AMQP delivery mode: 2 for persistent, 1 for transient.
     pub fn delivery_mode(&self) -> u8 {
         if self.persistent { 2 } else { 1 }
     }

@@ -1,50 +1,53 @@
-//! The queues, and how each is declared.
+//! The declarations of a cluster's queues: names, arguments and bindings.
 
 use crate::{Birth, Bounds, DeliveryLimit, Names, QueueType};
 
-/// The value of an argument of a queue or a consumer.
+/// The value of an AMQP queue or consumer argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Argument {
-    /// In AMQP a signed number of 64 bits; it is never negative here.
+    /// A non-negative number, encoded as a signed 64-bit integer.
     Number(u64),
-    /// In AMQP -1, where a number would be a limit.
+    /// Disables a numeric limit. Encoded as -1.
     NoLimit,
-    /// In AMQP a long string.
+    /// A string, encoded as an AMQP long string.
     Word(&'static str),
-    /// In AMQP a boolean.
+    /// A boolean.
     Flag(bool),
 }
 
 impl Argument {
-    /// A number as AMQP has it: what is too large for it is the largest.
+    /// Converts a number to AMQP's signed 64-bit integer, saturating at `i64::MAX`.
     pub fn signed(number: u64) -> i64 {
         i64::try_from(number).unwrap_or(i64::MAX)
     }
 }
 
-/// Arguments by their names.
+/// A list of named queue or consumer arguments.
 pub type Arguments = Vec<(&'static str, Argument)>;
 
-/// A queue as it has to be declared: durable, neither exclusive nor deleted with its last consumer.
+/// The declaration of a queue. All queues are durable, and neither exclusive nor auto-delete.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Queue {
-    /// Its name on the broker.
+    /// The queue's name on the broker.
     pub name: String,
-    /// What it is declared with, but for its type. The broker compares: a queue that exists with others is refused.
+    /// The declaration arguments, excluding those derived from `queue_type`. The broker rejects the
+    /// declaration if the queue exists with different arguments.
     pub arguments: Arguments,
-    /// None: it is a stream.
+    /// The queue type, or `None` for a stream.
     pub queue_type: Option<QueueType>,
-    /// Whether it is then bound to the exchange [`Names::everyone`] (a durable fan-out), with an empty routing key.
+    /// Whether the queue is bound to the fan-out exchange [`Names::everyone`], with an empty
+    /// routing key.
     pub hears_everyone: bool,
 }
 
-/// A segment is what the broker drops of the log at once: a sixteenth, within what it can work with.
+/// The number of segments in the broker log. The broker trims the log one segment at a time.
+/// `SEGMENT_BYTES` clamps the resulting segment size.
 const SEGMENTS: u64 = 16;
 const SEGMENT_BYTES: (u64, u64) = (1 << 20, 500 << 20);
 
 impl Queue {
-    /// What all replicas of the cluster share: `anyone`, `combiner`, and the log if there is one. The exchange is to be
-    /// declared first.
+    /// Returns the queues that all replicas share: `anyone`, `combiner` and, if enabled, the log.
+    /// The exchange must be declared before them.
     pub fn shared(names: &Names, bounds: &Bounds) -> Vec<Self> {
         let bounded = |bytes| {
             vec![("x-max-length-bytes", Argument::Number(bytes)), ("x-overflow", Argument::Word("reject-publish"))]
@@ -78,8 +81,10 @@ impl Queue {
         queues
     }
 
-    /// The inbox of the replica of this name, which vanishes when nobody has used it for so many milliseconds: the
-    /// retention, or less for replicas that never come back.
+    /// Returns the inbox of the replica `name`.
+    ///
+    /// The broker deletes the inbox once it has been unused for `expires_ms`. This is the retention
+    /// period, or less for replicas that never restart.
     pub fn inbox(names: &Names, name: &str, bounds: &Bounds, expires_ms: u64) -> Self {
         let arguments = vec![
             ("x-expires", Argument::Number(expires_ms)),
@@ -106,7 +111,8 @@ impl Queue {
         }
     }
 
-    /// Returns the arguments that declare it as a quorum queue with this delivery limit.
+    /// Returns the arguments that declare this queue as a quorum queue with the given delivery
+    /// limit.
     pub fn quorum_arguments(&self, limit: DeliveryLimit) -> Arguments {
         let mut arguments = self.arguments.clone();
         arguments.push(("x-queue-type", Argument::Word("quorum")));
@@ -117,7 +123,8 @@ impl Queue {
         arguments
     }
 
-    /// What an inbox is consumed with: the later born of two consumers has all of it.
+    /// Returns the consumer arguments for an inbox, which give a newer connection priority over an
+    /// older one.
     pub fn inbox_consumer(birth: &Birth) -> Arguments {
         vec![("x-priority", Argument::Number(birth.ms))]
     }
@@ -155,7 +162,9 @@ mod tests {
             assert!(ways.iter().all(|way| way.starts_with(&inbox.arguments)), "{ways:?}");
             assert!((1..ways.len()).all(|at| !ways[..at].contains(&ways[at])), "{ways:?}");
         }
-        let log = Queue::shared(&names, &Bounds { log_bytes: 1, ..Bounds::default() }).pop().expect("there are some");
+        let log = Queue::shared(&names, &Bounds { log_bytes: 1, ..Bounds::default() })
+            .pop()
+            .expect("the list includes the log");
         assert_eq!(log.ways(DeliveryLimit::MinusOne), [log.arguments]);
     }
 
@@ -173,7 +182,9 @@ mod tests {
     fn a_log_is_cut_into_segments_that_the_broker_can_work_with() {
         let names = Names::new("c").expect("it is a name");
         for (log_bytes, segment) in [(1, 1 << 20), (32 << 20, 2 << 20), (1 << 40, 500 << 20)] {
-            let log = Queue::shared(&names, &Bounds { log_bytes, ..Bounds::default() }).pop().expect("there are some");
+            let log = Queue::shared(&names, &Bounds { log_bytes, ..Bounds::default() })
+                .pop()
+                .expect("the list includes the log");
             assert!(log.hears_everyone && log.name == names.log);
             assert_eq!(log.arguments[2], ("x-stream-max-segment-size-bytes", Argument::Number(segment)));
         }

@@ -1,30 +1,34 @@
-//! What went wrong, told so that one knows what to do. No text here holds a password: those of the broker do not.
+//! Classifies broker errors as permanent or transient, and adds advice on how to fix them.
+//!
+//! The messages never contain a password, since the broker's reply texts do not include one.
 
 use std::fmt;
 
-/// Why something did not work.
+/// An error from connecting to the broker or from a request to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// The broker refused. Trying again would not help until its configuration is mended, or ours.
+    /// The broker rejected the request. Retrying will not help until its configuration or ours is
+    /// fixed.
     Refused(String),
-    /// The connection broke or could not be made. Try again after a while.
+    /// The connection failed or could not be established. Retry after a delay.
     Unreachable(String),
 }
 
-/// What a host calls what its users can change. Each is a clause, as in "check user and password in the URL".
+/// Host-specific advice to include in error messages. Each field is a clause such as "check user
+/// and password in the URL".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hints {
-    /// A queue exists with other arguments.
+    /// Advice for a queue that already exists with different arguments.
     pub other_settings: &'static str,
-    /// The broker does not accept user and password.
+    /// Advice for a rejected user name or password.
     pub credentials: &'static str,
-    /// The user may not use the vhost.
+    /// Advice for a user without access to the vhost.
     pub vhost: &'static str,
-    /// It is perhaps a port for TLS.
+    /// Advice for a port that may expect TLS.
     pub perhaps_tls: &'static str,
 }
 
-/// Codes of AMQP's replies. What stands between 300 and 499 closes a channel, the rest a connection.
+/// AMQP reply codes.
 mod code {
     pub const INVALID_PATH: u16 = 402;
     pub const ACCESS_REFUSED: u16 = 403;
@@ -34,7 +38,8 @@ mod code {
     pub const NOT_IMPLEMENTED: u16 = 540;
 }
 
-/// Whether the broker refused to declare a queue with this code and text only because it exists as one of another type.
+/// Returns whether this reply means that the queue already exists with a different type or delivery
+/// limit.
 pub fn is_of_other_type(code: u16, said: &str) -> bool {
     let differs = |argument: &str| said.contains(&format!("inequivalent arg '{argument}'"));
     code == code::PRECONDITION_FAILED && (differs("x-queue-type") || differs("x-delivery-limit"))
@@ -49,28 +54,30 @@ pub fn existing_number(code: u16, text: &str) -> Option<(&str, u64)> {
     (code == code::PRECONDITION_FAILED).then_some((argument, number.parse().ok()?))
 }
 
-/// Whether this is about the bounds of a cluster's log.
+/// Returns whether the reply text refers to the size limit of the broker log.
 fn is_of_other_size(said: &str) -> bool {
     said.contains("x-max-length-bytes") && said.contains(".log'")
 }
 
-/// Whether the broker answered with this code and text because a queue does not exist.
+/// Returns whether this reply means that the queue does not exist.
 pub fn is_of_no_queue(code: u16, said: &str) -> bool {
     code == code::NOT_FOUND && said.contains("no queue '")
 }
 
-/// Whether it did so because the node that has a queue is down. The code is the same.
+/// Returns whether this reply means that the broker node hosting the queue is down. RabbitMQ uses
+/// the same code as for a missing queue, so only the text differs.
 pub fn is_of_node_down(code: u16, said: &str) -> bool {
     code == code::NOT_FOUND && said.contains("queue '") && !is_of_no_queue(code, said)
 }
 
 impl Hints {
-    /// The broker answered a request with this code and text. `doing` tells what was asked for, as in "declaring the
-    /// queue x".
+    /// Builds the error for a request that the broker rejected with this reply code and text.
+    /// `doing` describes the request, such as "declaring the queue x".
     pub fn of_request(&self, doing: &str, code: u16, said: &str) -> Refusal {
         match code {
-            // The same code also says that a limit is reached or that an acknowledgement came late, which passes.
-            // The log's size follows from the store's, and what it holds may be the only copy.
+            // Match on the text, because this code also covers transient errors (a limit was
+            // reached, or an ack timed out). Do not suggest a purge for the log: it may hold the
+            // only copy of the data.
             code::PRECONDITION_FAILED if is_of_other_size(said) => Refusal::Refused(format!(
                 "{doing}: the broker log already exists with a different size ({said}); set log-mib to its current \
                  size in bytes divided by 1048576"
@@ -88,12 +95,13 @@ impl Hints {
             _ if is_of_node_down(code, said) => {
                 Refusal::Unreachable(format!("{doing}: the broker node that hosts the queue is down ({said})"))
             }
-            // Among them NOT_FOUND: it was deleted meanwhile, and the next attempt declares it again.
+            // This includes `NOT_FOUND`: the queue was deleted concurrently, and the next attempt
+            // declares it again.
             _ => Refusal::Unreachable(format!("{doing}: {said}")),
         }
     }
 
-    /// The broker at this address ended the handshake with this code and text.
+    /// Builds the error for a handshake that the broker aborted with this reply code and text.
     pub fn of_connecting(&self, address: &str, user: &str, vhost: &str, code: u16, said: &str) -> Refusal {
         match code {
             code::ACCESS_REFUSED => Refusal::Refused(format!(
@@ -113,7 +121,7 @@ impl Hints {
         }
     }
 
-    /// Something else answers at this address.
+    /// Builds the error for a server that does not speak AMQP 0-9-1.
     pub fn no_amqp(&self, address: &str) -> Refusal {
         Refusal::Refused(format!(
             "the server at {address} does not speak AMQP 0-9-1; check the port (if it is a TLS port, {})",
@@ -121,7 +129,7 @@ impl Hints {
         ))
     }
 
-    /// The socket was closed before the handshake had come to its end. `said` is the system's word for it.
+    /// Builds the error for a socket that closed during the handshake, including the OS error text.
     pub fn closed_in_handshake(&self, address: &str, said: &str) -> Refusal {
         Refusal::Unreachable(format!(
             "{address} closed the connection during the handshake ({said}); if it is a TLS port, {}",
@@ -140,34 +148,34 @@ impl fmt::Display for Refusal {
 }
 
 impl Refusal {
-    /// Nobody accepts connections at this address.
+    /// Builds the error for a refused TCP connection.
     pub fn nothing_listens(address: &str) -> Self {
         Self::Unreachable(format!(
             "nothing is listening at {address}; check the host and port, and that the broker is running"
         ))
     }
 
-    /// The broker at this address did not answer in time.
+    /// Builds the error for a broker that did not respond within `limit_ms`.
     pub fn too_slow(address: &str, limit_ms: u128) -> Self {
         Self::Unreachable(format!("{address} did not respond within {limit_ms} ms; check the host, port and firewalls"))
     }
 
-    /// The connection ended in the midst of things. `said` tells how.
+    /// Builds the error for a connection that was lost during the activity `doing`.
     pub fn broke(doing: &str, said: &str) -> Self {
         Self::Unreachable(format!("the connection was lost while {doing}: {said}"))
     }
 
-    /// The broker has raised an alarm, with this reason.
+    /// Builds the error for a broker that blocks publishing because of a resource alarm.
     pub fn blocked(reason: &str) -> Self {
         Self::Unreachable(format!("the broker takes no messages: {reason}"))
     }
 
-    /// The broker ended a consumer.
+    /// Builds the error for a consumer that the broker cancelled because its queue was deleted.
     pub fn deleted(queue: &str) -> Self {
         Self::Unreachable(format!("the broker cancelled the consumer because the queue {queue} was deleted"))
     }
 
-    /// The text.
+    /// Returns the error message without the prefix that `Display` adds.
     pub fn reason(&self) -> &str {
         match self {
             Self::Refused(reason) | Self::Unreachable(reason) => reason,

@@ -1,13 +1,13 @@
-//! Keys and tokens, which nothing that is printed may show.
+//! A string wrapper that keeps keys and tokens out of logs and error messages.
 
 use std::fmt;
 
-/// A text that prints as `***`, however it is formatted.
+/// A string that both `Display` and `Debug` print as `***`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(String);
 
 impl Secret {
-    /// The text itself, for whatever it is meant for.
+    /// Returns the secret value. The caller must not log it.
     pub fn expose(&self) -> &str {
         &self.0
     }

@@ -1,23 +1,27 @@
-//! AMQP 0-9-1, as much of it as a replica needs, without I/O: bytes from the socket go in, bytes for the socket and
-//! events come out. Time and chance are arguments.
+//! A sans-I/O AMQP 0-9-1 client that covers the subset a replica needs.
 //!
-//! What it does on the broker is what `dayfly-amqp` says, as hosts with a client of their own do it.
+//! It consumes bytes from the socket, and produces bytes to write and events. The caller supplies
+//! time and randomness. It uses the same queue layout as hosts that have a full AMQP client.
 //!
-//! **What a host does**, for as long as the connection stands:
-//! 1. It makes a [`Session`] and a socket to its [`Address`].
-//! 2. It writes what [`Session::outgoing`] gives, after *each* call of any other method, and hands what the socket
-//!    brings to [`Session::take_in`], cut as it comes.
-//! 3. It then takes events from [`Session::next_event`] until there is none.
-//! 4. It calls [`Session::tick`] at [`Session::next_tick_ms`]. Who has not read for a while reads first: what waits in
-//!    the socket is a sign of the broker's life too.
-//! 5. If the socket ends it calls [`Session::socket_ended`].
+//! A host drives a connection as follows:
 //!
-//! After [`SessionEvent::Refused`], [`SessionEvent::Broken`], [`SessionEvent::TakenOver`] or [`SessionEvent::Closed`], of which one is the last
-//! event, it writes what is left and drops the socket. What was delivered and not acknowledged is delivered again to
-//! somebody, and what was published and not settled ([`Session::give_up`]) may or may not have arrived.
+//! 1. Create a [`Session`] and open a socket to its [`Address`].
+//! 2. Pass received bytes to [`Session::take_in`], in chunks of any size.
+//! 3. After *every* call, write the bytes from [`Session::outgoing`] to the socket.
+//! 4. Call [`Session::next_event`] until it returns `None`.
+//! 5. Call [`Session::tick`] at [`Session::next_tick_ms`], after reading any pending bytes.
+//! 6. Call [`Session::socket_ended`] if the socket closes or fails.
 //!
-//! It publishes and consumes over one connection, where hosts that last for longer have two: a broker that is short of memory
-//! hears no acknowledgement from who has published, so what such a session was given comes again, to its successor.
+//! Reading before a tick matters because unread bytes count as a heartbeat from the broker.
+//!
+//! The final event is [`SessionEvent::Refused`], [`SessionEvent::Broken`],
+//! [`SessionEvent::TakenOver`] or [`SessionEvent::Closed`]. The host then writes the remaining
+//! bytes and drops the socket. The broker redelivers unacknowledged messages. Unconfirmed frames
+//! ([`Session::give_up`]) may or may not have arrived.
+//!
+//! Unlike long-lived hosts, this client publishes and consumes on one connection. During a memory
+//! alarm the broker stops reading from a connection that has published, so acknowledgements are not
+//! processed and the messages are redelivered to the next session.
 
 mod address;
 mod consuming;
@@ -57,61 +61,63 @@ use writer::Writer;
 
 const UNASKED: Fault = Fault("received an unexpected method");
 
-/// The channel of all connection's methods.
+/// The channel for connection-level methods.
 const CONNECTION: u16 = 0;
-/// What is published goes over a channel of its own, since a channel confirms all or nothing.
+/// The channel for publishing. It is separate because publisher confirms apply to a whole channel.
 const PUBLISH: u16 = 1;
-/// Over this one the inbox, `combiner` and `anyone` are consumed.
+/// The channel that consumes the inbox, `combiner` and `anyone`.
 const CONSUME: u16 = 2;
-/// Over this one the log is read; it is open while that lasts.
+/// The channel that reads the broker log. It is only open during a read.
 const LOG: u16 = 3;
-/// The channels of a session.
+/// The number of channels that a session uses, excluding channel 0.
 const CHANNELS: usize = 3;
 
-/// The largest frame that we wish for, in bytes; it bounds what is held of a frame that has not come whole. Bodies that
-/// are larger are cut.
+/// The maximum AMQP frame size that we propose, in bytes. It bounds the buffer for an incomplete
+/// frame. Larger bodies are split across frames.
 const FRAME_BYTES_MAX: usize = 128 << 10;
 
-/// The code of a connection that ends as intended.
+/// The AMQP reply code for a normal close.
 const SUCCESS: u16 = 200;
 
-/// A connection to the broker, of one replica.
+/// The state of one replica's connection to the broker.
 ///
-/// What it holds is bounded by what the host leaves in it: frames under way (the replica refuses writes beyond a
-/// number), deliveries up to the prefetches of `dayfly-amqp`, one frame of AMQP that has not come whole, and two
-/// batches of the log.
+/// Memory use is bounded by the unconfirmed frames (which the replica limits by rejecting writes),
+/// the deliveries allowed by the prefetch counts, one incomplete AMQP frame, and two batches of the
+/// broker log.
 #[derive(Debug)]
 pub struct Session {
     opening: Opening,
-    /// The inbox on the broker.
+    /// The name of this replica's inbox queue.
     inbox: String,
     now_ms: u64,
     phase: Phase,
     reader: Reader,
     writer: Writer,
     pulse: Pulse,
-    /// Per channel, from the first: what was asked and is not answered.
+    /// The requests that await a reply, per channel.
     asked: [VecDeque<Request>; CHANNELS],
-    /// Queues that exist as another type than they were to be, and which of [`crate::Queue::ways`] they are declared in.
+    /// For each queue that already exists with another type, the index into [`crate::Queue::ways`]
+    /// of the arguments to declare it with.
     ways: BTreeMap<String, usize>,
-    /// The delivery limit that means "unlimited" on this broker; known once it has greeted.
+    /// The delivery limit that means "unlimited" on this broker. Set from `connection.start`.
     unlimited: DeliveryLimit,
-    /// The log did not exist, and the host has not been told.
+    /// Set if the broker log did not exist at connection time, until the host has queried this.
     log_was_absent: bool,
-    /// Per channel, from the first: the message that is on its way.
+    /// The partially received message, per channel.
     contents: [Content; CHANNELS],
     outbox: Outbox,
     ledger: Ledger,
-    /// How many acknowledgements wait for something else to be written, and until when.
+    /// The number of acknowledgements deferred until the next write. `ack_ms` is their deadline.
     acks: u16,
     ack_ms: Option<u64>,
-    /// The latest tag over the consuming channel: tags beyond are not to be acknowledged.
+    /// The highest delivery tag received on the consuming channel. Higher tags must not be
+    /// acknowledged.
     last_tag: u64,
     anyone: Anyone,
     journal: Journal,
-    /// The inbox is being deleted, so its consumer ends.
+    /// Set while the inbox is being deleted, so that the cancellation of its consumer is expected.
     retiring: bool,
-    /// The broker asked not to be published to, and why.
+    /// The reason why the broker has blocked publishing, or `None` if it has not.
     blocked: Option<String>,
     backlog: u32,
     inbox_consumers: u32,
@@ -120,7 +126,8 @@ pub struct Session {
 }
 
 impl Session {
-    /// Begins a conversation; its first bytes are there to be written. `now_ms` is the time since any fixed point.
+    /// Creates a session and queues the protocol header for writing. `now_ms` may use any fixed
+    /// epoch.
     pub fn new(opening: Opening, now_ms: u64) -> Self {
         let mut writer = Writer::new(FRAME_BYTES_MAX);
         writer.greet();
@@ -154,7 +161,7 @@ impl Session {
         }
     }
 
-    /// What is to be written to the socket, in order with what was taken before.
+    /// Takes the bytes that the host must write to the socket next.
     pub fn outgoing(&mut self) -> Vec<u8> {
         if !self.writer.is_empty() {
             self.pulse.say(self.now_ms);
@@ -163,7 +170,7 @@ impl Session {
         self.writer.take()
     }
 
-    /// Takes in what the socket brought, cut anywhere.
+    /// Processes bytes read from the socket. They need not be aligned to frame boundaries.
     pub fn take_in(&mut self, bytes: &[u8], now_ms: u64) {
         if self.is_over() {
             return;
@@ -173,7 +180,8 @@ impl Session {
         self.reader.take_in(bytes);
         while !self.is_over() {
             match self.reader.next().and_then(|incoming| incoming.map(|incoming| self.on_frame(incoming)).transpose()) {
-                // At once, since what comes next may be an answer to it.
+                // Advance the handshake after each frame, because the next buffered frame may be
+                // the reply to its next step.
                 Ok(Some(())) => self.go_on_opening(),
                 Ok(None) => break,
                 Err(Fault(reason)) => self.on_fault(reason),
@@ -182,12 +190,12 @@ impl Session {
         self.progress();
     }
 
-    /// The socket has ended, or has failed as the system says.
+    /// Reports that the socket closed or failed, with the OS error text.
     pub fn socket_ended(&mut self, said: &str) {
         let address = self.opening.address.to_string();
         match self.phase {
             Phase::Over => {}
-            // The broker need not answer who goes.
+            // The broker may close the socket without sending `close-ok`.
             Phase::Closing => self.end(SessionEvent::Closed),
             Phase::Greeting { .. } => self.fail(HINTS.closed_in_handshake(&address, said)),
             Phase::Entering { .. } => self.fail(Refusal::broke(&format!("connecting to {address}"), said)),
@@ -198,7 +206,7 @@ impl Session {
         }
     }
 
-    /// What comes next, if there is anything.
+    /// Returns the next pending event, if any.
     pub fn next_event(&mut self) -> Option<SessionEvent> {
         if matches!(self.phase, Phase::Consuming { .. }) {
             return None;
@@ -210,37 +218,40 @@ impl Session {
         event
     }
 
-    /// Publishes a frame, after those of earlier calls. It may be called before the session is ready, and after its
-    /// end, when the frame is only to be had back from [`Session::give_up`].
+    /// Queues a frame for publishing, in call order.
+    ///
+    /// Frames are buffered until the session is ready. A frame queued after the session has ended
+    /// is never sent, and is returned by [`Session::give_up`].
     pub fn publish(&mut self, frame: Frame<'_>) {
         let logged = self.opening.bounds.log_bytes > 0;
         self.outbox.push(frame, &self.opening.names, logged);
         self.write_frames();
     }
 
-    /// How many frames are not settled.
+    /// Returns the number of frames whose publish outcome is not known yet.
     pub fn in_flight(&self) -> usize {
         self.outbox.len()
     }
 
-    /// After the end: the frames that were not settled, in order. They may or may not have arrived.
+    /// Removes the unconfirmed frames after the session has ended, and returns their ids in order.
+    /// They may or may not have reached the broker.
     pub fn give_up(&mut self) -> Vec<u64> {
         self.outbox.give_up()
     }
 
-    /// Why the broker asked not to be published to, if it does now. Frames wait meanwhile.
+    /// Returns the reason if the broker currently blocks publishing. Frames are buffered meanwhile.
     pub fn blocked(&self) -> Option<&str> {
         self.blocked.as_deref()
     }
 
-    /// Begins or ends to consume `anyone`; at first it is not. What was delivered of it and is still among the events
-    /// goes back to the queue when it ends.
+    /// Starts or stops consuming the `anyone` queue, which is initially not consumed. Stopping
+    /// requeues the deliveries that the host has not taken yet.
     pub fn serve_anyone(&mut self, serve: bool) {
         self.want_anyone(serve);
         self.progress();
     }
 
-    /// Lets the broker forget what was delivered under these tags. Unknown tags are ignored.
+    /// Acknowledges the deliveries with these tags. Unknown tags are ignored.
     pub fn acknowledge(&mut self, tags: &[u64]) {
         if !self.is_over() {
             let known = tags.iter().copied().filter(|tag| (1..=self.last_tag).contains(tag));
@@ -250,17 +261,19 @@ impl Session {
         }
     }
 
-    /// Reads the log from its beginning to its end as of now: [`SessionEvent::LogBatch`], any number, then [`SessionEvent::LogEnd`].
-    /// While it is being read, it does nothing. A cluster without a log has one that is empty. `random` tells this
-    /// reader from others. To be called once the session is ready.
+    /// Reads the broker log from its beginning to its current end. The session must be ready.
+    ///
+    /// Emits any number of [`SessionEvent::LogBatch`] events, then [`SessionEvent::LogEnd`]. Does
+    /// nothing if a read is in progress. A cluster without a log behaves as if the log were empty.
+    /// `random` identifies this reader's end marker.
     pub fn read_log(&mut self, random: u64) {
         if matches!(self.phase, Phase::Ready) {
             self.open_log(random);
         }
     }
 
-    /// Deletes the inbox: the replica leaves for good. To be called before [`Session::close`], once the session is
-    /// ready.
+    /// Deletes the inbox when the replica leaves permanently. Call this on a ready session, before
+    /// [`Session::close`].
     pub fn delete_inbox(&mut self) {
         if matches!(self.phase, Phase::Ready) && !self.retiring {
             self.retiring = true;
@@ -268,12 +281,12 @@ impl Session {
         }
     }
 
-    /// Ends the connection in good order. Frames that are not settled by then may or may not arrive, so one waits for
-    /// them first, within reason.
+    /// Closes the connection gracefully. Unconfirmed frames may be lost, so the caller should first
+    /// wait for their confirms, with a timeout.
     pub fn close(&mut self) {
         match self.phase {
             Phase::Over | Phase::Closing => {}
-            // There is nothing to be closed yet.
+            // The handshake has not started, so there is no AMQP connection to close.
             Phase::Greeting { .. } => self.end(SessionEvent::Closed),
             Phase::Entering { .. }
             | Phase::Declaring { .. }
@@ -287,7 +300,8 @@ impl Session {
         }
     }
 
-    /// Does what is due: signs of life, and noticing that the broker gives none.
+    /// Handles expired timers: the connect timeout, heartbeats in both directions, and deferred
+    /// acknowledgements.
     pub fn tick(&mut self, now_ms: u64) {
         if self.is_over() {
             return;
@@ -310,7 +324,8 @@ impl Session {
         self.progress();
     }
 
-    /// When to call [`Session::tick`] at latest, on the clock of its argument. None: it is of no use.
+    /// Returns the time by which [`Session::tick`] must be called, or `None` if no timer is
+    /// pending.
     pub fn next_tick_ms(&self) -> Option<u64> {
         if self.is_over() {
             return None;
@@ -318,7 +333,7 @@ impl Session {
         [self.pulse.next_ms(), self.phase.next_ms(), self.ack_ms].into_iter().flatten().min()
     }
 
-    /// Whether the last event has happened, be it taken or not.
+    /// Returns whether the final event has been queued, even if the host has not taken it yet.
     pub fn is_over(&self) -> bool {
         matches!(self.phase, Phase::Over)
     }
@@ -328,7 +343,7 @@ impl Session {
         self.asked[index(number)].push_back(request);
     }
 
-    /// Goes on with whatever has become possible.
+    /// Advances the handshake and the `anyone` consumer, and emits new publish outcomes.
     fn progress(&mut self) {
         if self.is_over() {
             return;
@@ -388,7 +403,7 @@ impl Session {
         self.reader = Reader::new(FRAME_BYTES_MAX);
     }
 
-    /// What was not taken could not be acknowledged any more.
+    /// Discards queued deliveries, which can no longer be acknowledged once the connection closes.
     fn drop_deliveries(&mut self) {
         self.events.retain(|event| {
             !matches!(event, SessionEvent::Delivered(_) | SessionEvent::LogBatch(_) | SessionEvent::LogEnd)
@@ -396,7 +411,7 @@ impl Session {
     }
 }
 
-/// The place of a channel in the lists.
+/// Returns the index of a channel in the per-channel arrays.
 fn index(number: u16) -> usize {
     usize::from(number) - 1
 }

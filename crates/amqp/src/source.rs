@@ -1,13 +1,14 @@
-//! Where messages come from.
+//! Identifies the queue from which a message was delivered.
 
 /// The queues that a replica consumes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
-    /// Its own inbox.
+    /// The replica's own inbox.
     Inbox,
-    /// The queue with competing consumers.
+    /// The shared `anyone` queue, which has competing consumers.
     Anyone,
-    /// The queue with a single active consumer. Its messages are acknowledged only when what was made of them has been
-    /// confirmed, so that the consumer's death loses nothing.
+    /// The shared `combiner` queue, which has a single active consumer. Its messages are
+    /// acknowledged only after the combined frame is confirmed, so a crash of the consumer loses
+    /// nothing.
     Combiner,
 }

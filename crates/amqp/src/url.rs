@@ -1,20 +1,22 @@
-//! Passwords in URLs, which nothing that is printed may tell.
+//! Redacts passwords and tickets from URLs before they are printed.
 
-/// The text with the password of a URL in it, and all from a ticket on, replaced by `***`.
+/// Returns `text` with URL passwords, and everything after `ticket=`, replaced by `***`.
 pub fn masked(text: &str) -> String {
     let text = without_password(text);
     text.split_once("ticket=").map(|(before, _)| format!("{before}ticket=***")).unwrap_or(text)
 }
 
-/// A password that should have been percent-encoded and is not makes a URL that no reader takes for what was meant. So in a
-/// broker's URL, and in one that lacks its beginning, all counts as password between the first colon and the last `@`.
+/// Replaces the password in a URL with `***`.
+///
+/// A password that was not percent-encoded can contain URL separators. For broker URLs and URLs
+/// without a scheme, everything between the first `:` and the last `@` is therefore masked.
 fn without_password(text: &str) -> String {
     let (scheme, rest) = text.split_at(text.find(SLASHES).map_or(0, |at| at + SLASHES.len()));
     let authority = &rest[..rest.find(|c: char| "/?#".contains(c) || c.is_whitespace()).unwrap_or(rest.len())];
     let is_broker = scheme.is_empty() || scheme.ends_with("amqp://") || scheme.ends_with("amqps://");
     if is_broker || authority.contains('@') || !ends_with_port(authority) {
         let Some((who, place)) = rest.rsplit_once('@') else {
-            // The host is missing, unless a port stands behind the colon.
+            // Without an `@`, `a:b` is either `host:port` or `user:password` with the host missing.
             let (bare, after) = rest.split_at(authority.trim_end_matches([':', ',', '.', ')', '`', '"']).len());
             return match bare.split_once(':').filter(|_| !scheme.is_empty() && !ends_with_port(bare)) {
                 Some((user, _)) => format!("{scheme}{user}:***{after}"),
@@ -26,25 +28,26 @@ fn without_password(text: &str) -> String {
             None => text.to_owned(),
         };
     }
-    // An address without a user: what follows it may hold another URL.
+    // This URL has no credentials, but the remaining text may contain another URL.
     let after = &rest[authority.len()..];
     format!("{scheme}{authority}{}", if after.contains(SLASHES) { masked(after) } else { after.to_owned() })
 }
 
-/// Whether a broker's URL seems to have a user or a password with a `/`, `?` or `#` that is not encoded: read as a URL, what stands
-/// before it would be the host, and the rest a path.
+/// Returns whether the credentials in a broker URL appear to contain an unencoded `/`, `?` or `#`.
+/// A URL parser would mistake the part before that character for the host.
 pub fn has_bare_separator(url: &str) -> bool {
     let rest = url.split_once(SLASHES).map_or(url, |(_, rest)| rest);
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     let behind = rest[authority.len()..].rsplit_once('@').map(|(_, place)| place);
-    // A vhost may have an `@` of its own, but is followed by neither port nor path.
+    // A vhost may contain an `@` too, but then no port or path follows it.
     !authority.contains('@') && authority.contains(':') && behind.is_some_and(|place| place.contains([':', '/']))
 }
 
-/// What stands between a URL's scheme and its authority.
+/// The separator between a URL's scheme and its authority.
 const SLASHES: &str = "://";
 
-/// Whether what follows a colon, if there is one, is a port; else it may be the beginning of a password.
+/// Returns whether `authority` has no colon, or only digits after it. Anything else after the colon
+/// may be the start of a password.
 fn ends_with_port(authority: &str) -> bool {
     let after_address = authority.rsplit(']').next().unwrap_or_default();
     after_address.split_once(':').is_none_or(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()))

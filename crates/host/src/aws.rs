@@ -9,7 +9,8 @@ pub use self::credentials::Credentials;
 use self::sigv4::{KeyPair, Request, sign};
 use crate::clock::system_now;
 
-/// Signs a request to the Invoke API or to a function URL. One that is malformed stays so, and fails when it is built.
+/// Adds Signature Version 4 headers to a request for the Lambda Invoke API or a function URL. A
+/// malformed request is returned unchanged, and fails when it is built.
 pub fn sign_for_lambda(request: Builder, body: &[u8], region: &str, credentials: &Credentials) -> Builder {
     let (Some(method), Some(uri)) = (request.method_ref(), request.uri_ref()) else { return request };
     let name = uri.host().unwrap_or_default();
@@ -19,6 +20,7 @@ pub fn sign_for_lambda(request: Builder, body: &[u8], region: &str, credentials:
     let Credentials { access_key_id, secret_access_key, session_token } = credentials;
     let keys = KeyPair { access_key_id, secret_access_key, session_token: session_token.as_deref() };
     let headers = sign(Request { method, host: &host, path, query, body, region, service: "lambda", now_s }, keys);
-    // The HTTP client would leave out a default port, and so send another host than was signed.
+    // Set `Host` explicitly. The HTTP client would omit a default port, and the header would no
+    // longer match the signature.
     headers.into_iter().fold(request.header("host", host), |request, (name, value)| request.header(name, value))
 }

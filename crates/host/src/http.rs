@@ -5,7 +5,7 @@ pub mod origin;
 pub mod wait;
 pub mod wake;
 
-/// The JSON body of an error response, as `docs/reference/http-api.md` defines it.
+/// Builds the JSON body of an error response, as defined in `docs/reference/http-api.md`.
 pub fn error_body(code: &str, message: &str) -> serde_json::Value {
     serde_json::json!({ "error": { "code": code, "message": message } })
 }

@@ -1,26 +1,29 @@
-//! RabbitMQ as a cluster uses it, in memory. A state machine: time is an argument, and there is no I/O, no lock and no chance.
-//! The engine's bus, the experiments and the simulation are made of it, each with its own clock and its own accidents.
+//! An in-memory model of the RabbitMQ features that a cluster uses.
 //!
-//! | route | what becomes of a message |
+//! It is a deterministic state machine without I/O, locks or randomness, and takes the time as an
+//! argument. The engine's in-process broker, the experiments and the simulation wrap it with their
+//! own clocks and fault injection.
+//!
+//! | route | delivery |
 //! |---|---|
-//! | `everyone` | a copy goes into each inbox, and one into the log |
-//! | `one(NAME)` | goes into that inbox; without one it is unroutable |
-//! | `anyone` | those that serve this queue get its messages in turn |
-//! | `combiner` | of those that serve this queue, the first gets all; the next is its successor |
-//! | `log` | is kept to be read again; without a log it is unroutable |
+//! | `everyone` | a copy goes to each inbox and to the log |
+//! | `one(NAME)` | goes to that inbox; unroutable if the inbox does not exist |
+//! | `anyone` | distributed round-robin among the queue's consumers |
+//! | `combiner` | goes to the first consumer; the others are standbys |
+//! | `log` | retained for replay; unroutable if the log is disabled |
 //!
-//! An inbox outlives its replica's link, and vanishes when nobody has consumed it for the retention. At its bound it drops the
-//! oldest; `anyone` and `combiner` refuse what is new. What a replica has taken is its own until it acknowledges it, or until its
-//! link ends: then it goes back to where it was in its queue.
+//! An inbox outlives its replica's connection, and expires after the retention period without a
+//! consumer. A full inbox drops its oldest messages, while `anyone` and `combiner` reject new ones.
+//! When a connection ends, its unacknowledged messages return to their original queue positions.
 //!
 //! ```
 //! use std::time::Duration;
-//! use dayfly_host::memory_broker::{Bounds, Broker, Message, Route};
+//! use dayfly_host::memory_broker::{MemoryBroker, MemoryBrokerLimits, QueuedMessage, Route};
 //!
 //! let now = Duration::ZERO;
-//! let mut broker = Broker::new(Bounds::default());
+//! let mut broker = MemoryBroker::new(MemoryBrokerLimits::default());
 //! broker.attach(&"a", Duration::from_secs(60), now);
-//! broker.publish(&Route::One("a"), &Message::new(b"hello", None), now, |_| 1);
+//! broker.publish(&Route::One("a"), &QueuedMessage::new(b"hello", None), now, |_| 1);
 //! assert_eq!(broker.ready(), ["a"]);
 //! let delivery = broker.take(&"a", usize::MAX, now).expect("a message waits");
 //! broker.acknowledge(&"a", &[delivery.tag], now);

@@ -5,12 +5,12 @@
 pub struct Rng(u64);
 
 impl Rng {
-    /// A generator with this seed.
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next 64 bits.
+    /// Returns the next 64 random bits.
     pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut bits = self.0;
@@ -19,18 +19,19 @@ impl Rng {
         bits ^ (bits >> 31)
     }
 
-    /// A number from 0 to below 1.
+    /// Returns a uniform random number in `[0, 1)`.
     pub fn next_f64(&mut self) -> f64 {
-        // 53 bits: as many as an f64 holds exactly.
+        // Use 53 bits, the precision of an `f64`.
         (self.next_u64() >> 11) as f64 / (1u64 << 53) as f64
     }
 
-    /// A number below the bound, which must not be 0. The bias is below bound / 2^64.
+    /// Returns a random number in `0..bound`. `bound` must not be 0. The bias is below `bound` /
+    /// 2^64.
     pub fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64
     }
 
-    /// Whether something of this probability happens now.
+    /// Returns `true` with the given probability.
     pub fn happens(&mut self, probability: f64) -> bool {
         probability > 0.0 && self.next_f64() < probability
     }

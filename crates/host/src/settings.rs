@@ -1,11 +1,12 @@
-//! The settings of all hosts. [`table`] declares each one, and a host supplies only a lookup.
+//! The settings of all hosts. [`table`] declares each setting, and a host only supplies a function
+//! that looks up values by name.
 //!
 //! ```
-//! use dayfly_host::settings::{LAMBDA, Origin, Values, environment_variable, table};
+//! use dayfly_host::settings::{LAMBDA, SettingOrigin, SettingValues, environment_variable, table};
 //!
-//! let values = Values::read(LAMBDA, |name| {
+//! let values = SettingValues::read(LAMBDA, |name| {
 //!     let variable = environment_variable(name);
-//!     (variable == "DAYFLY_STORE_MIB").then(|| ("128".to_owned(), Origin::Variable(variable)))
+//!     (variable == "DAYFLY_STORE_MIB").then(|| ("128".to_owned(), SettingOrigin::Variable(variable)))
 //! })?;
 //! assert_eq!(values.number(&table::STORE_MIB), 128);
 //! # Ok::<(), dayfly_host::settings::SettingError>(())

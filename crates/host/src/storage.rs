@@ -1,16 +1,17 @@
-//! Where the replicas of Spin keep their state: a key-value store that several instances use at once and that cannot
-//! compare and set. So no value is ever overwritten, and each may be read whenever it is found, since what stands there
-//! joins:
+//! Checkpoint storage in Spin's key-value store.
+//!
+//! Several instances share the store, and it has no compare-and-set. Values are therefore never
+//! overwritten. Each holds CRDT state, so values can be loaded and joined in any order.
 //!
 //! | key | value |
 //! |---|---|
 //! | `dayfly:CLUSTER:state:STAMP-delta` | a bundle of journal deltas, stored before a response reveals them |
 //! | `dayfly:CLUSTER:state:STAMP` | a bundle of checkpoint parts, which replaces earlier values |
-//! | `dayfly:CLUSTER:write:STAMP` | a frame of writes, as earlier versions stored it instead of a delta |
+//! | `dayfly:CLUSTER:write:STAMP` | a frame of writes, which older versions stored instead of a delta |
 //!
-//! Earlier versions read a delta as an ordinary bundle, so they can share a store with this one.
-//!
-//! Some stores refuse keys that contain `/`, which stood in the place of `:` before. Such values are read and replaced all the same.
+//! Older versions read a delta as an ordinary bundle, so they can share a store with this version.
+//! They used `/` as the key separator, which some stores reject. Such keys are still loaded and
+//! compacted.
 //!
 //! [`compaction`] decides which bundles a checkpoint replaces.
 
@@ -26,69 +27,69 @@ pub use backlog::Backlog;
 pub use bundle::{BUNDLE_BYTES_MAX, Part};
 use compaction::{Blob, Compaction, LiveState, Rewrite, Tuning, Writers, writers_of};
 
-/// What stands between the parts of a key, and what did before.
+/// The current key separator, and the legacy one that is still read.
 const SEPARATORS: [char; 2] = [':', '/'];
-/// The suffix of the key of a delta.
+/// The key suffix that marks a delta.
 const DELTA_SUFFIX: &str = "-delta";
-/// How many deltas and frames of writes may accumulate before a checkpoint replaces them.
+/// How many deltas and write frames may accumulate before a checkpoint replaces them.
 pub const WRITES_MAX: usize = 32;
 
-/// The operations of a key-value store. The text of an error is for people.
+/// An asynchronous key-value store. Errors are human-readable messages.
 pub trait Values {
-    /// The value of a key, if there is one.
+    /// Returns the value of a key, or `None` if the key does not exist.
     fn get(&self, key: &str) -> impl Future<Output = Result<Option<Vec<u8>>, String>>;
     /// Sets the value of a key.
     fn set(&self, key: &str, value: Vec<u8>) -> impl Future<Output = Result<(), String>>;
-    /// Deletes a key, if it is there.
+    /// Deletes a key. Deleting a missing key succeeds.
     fn delete(&self, key: &str) -> impl Future<Output = Result<(), String>>;
-    /// All keys, in any order.
+    /// Lists all keys, in any order.
     fn keys(&self) -> impl Future<Output = Result<Vec<String>, String>>;
 }
 
-/// What a component's `checkpoint.save` gives.
+/// The result of the component's `checkpoint.save`.
 pub struct Saved {
-    /// To be given as `since` next time.
+    /// The state version, to pass as `since` to the next save.
     pub version: u64,
-    /// The parts that changed.
+    /// The parts that changed since the requested version.
     pub parts: Vec<Part>,
 }
 
-/// The stored state of a cluster, as one instance knows it.
+/// One instance's handle to a cluster's checkpoints in a shared key-value store.
 pub struct Shelf<V> {
     values: V,
     cluster: String,
-    /// Makes the keys of this instance differ from all others.
+    /// A unique instance id, which keeps this instance's keys distinct from all others.
     instance: String,
     next: Cell<u64>,
-    /// The values whose content is in this instance's state.
+    /// The stored values whose content this instance has merged. Only these may be deleted.
     known: RefCell<BTreeMap<String, Value>>,
-    /// What the component called its state when it was last stored.
+    /// The component's state version at the last checkpoint.
     version: Cell<u64>,
-    /// The next bundles are to replace all that is stored.
+    /// Whether the next checkpoint must rewrite the whole state.
     replaces_all: Cell<bool>,
 }
 
 struct Value {
     bytes: usize,
-    /// The writers that the parts of a checkpoint bundle name. `None` for a delta or a frame.
+    /// The writers whose parts a checkpoint bundle contains. `None` for a delta or a write frame.
     writers: Option<Writers>,
 }
 
-/// What was stored.
+/// The data that was loaded from the key-value store.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Loaded {
-    /// Chunks for `checkpoint.load`, each with the key of the value that it comes from.
+    /// Chunks for `checkpoint.load`, each with the key that it was read from.
     pub parts: Vec<(String, Vec<u8>)>,
-    /// The same for deltas, which are loaded after the parts and [`Shelf::note_version`].
+    /// Delta chunks with their keys. Load them after the parts and after [`Shelf::note_version`].
     pub deltas: Vec<(String, Vec<u8>)>,
-    /// Frames for `checkpoint.replay`, to be handed in after the parts.
+    /// Write frames to pass to `checkpoint.replay` after the parts are loaded.
     pub writes: Vec<Vec<u8>>,
-    /// Keys of values that are not what they should be. They are left alone.
+    /// The keys of values that could not be decoded. They are never deleted.
     pub broken: Vec<String>,
 }
 
 impl<V: Values> Shelf<V> {
-    /// The state of `cluster`. `instance` is a text without `:` that no other instance ever has.
+    /// Creates a handle for `cluster`. `instance` must be globally unique and must not contain `:`.
     pub fn new(values: V, cluster: &str, instance: &str) -> Self {
         Self {
             values,
@@ -101,14 +102,15 @@ impl<V: Values> Shelf<V> {
         }
     }
 
-    /// Reads all that is stored, also while other instances store and bundle.
+    /// Reads all of the cluster's values. This is safe while other instances write and compact.
     ///
     /// # Errors
-    /// The store fails. What was read before is lost; load again.
+    /// Fails if the store does. Partial results are discarded, so call `load` again.
     pub async fn load(&self) -> Result<Loaded, String> {
         self.known.borrow_mut().clear();
         let mut loaded = Loaded::default();
-        // Known only once the caller has them: else what was read in vain would be deleted.
+        // Add values to `known` only on success. Otherwise a later compaction could delete data
+        // that the caller never merged.
         let mut read = BTreeMap::new();
         loop {
             let mut gone = false;
@@ -117,7 +119,8 @@ impl<V: Values> Shelf<V> {
                 if self.known.borrow().contains_key(&key) || read.contains_key(&key) || loaded.broken.contains(&key) {
                     continue;
                 }
-                // One that was listed and is not there has been bundled; what replaced it was stored before it went.
+                // A listed key that is now missing was compacted. Its replacement was stored before
+                // the deletion, so listing again finds it.
                 let Some(value) = self.values.get(&key).await? else {
                     gone = true;
                     continue;
@@ -143,24 +146,24 @@ impl<V: Values> Shelf<V> {
         }
     }
 
-    /// The component has refused a part that came from this value, perhaps since a later version stored it. So the value is
-    /// left alone.
+    /// Protects a value from compaction because the component rejected one of its parts, which may
+    /// come from a newer version.
     pub fn leave(&self, key: &str) {
         self.known.borrow_mut().remove(key);
     }
 
-    /// The same for all that was loaded.
+    /// Protects all values known so far from compaction.
     pub fn leave_all(&self) {
         self.known.borrow_mut().clear();
     }
 
-    /// Has the next [`Self::bundle`] write everything again, as after a change of the cluster key.
+    /// Makes the next [`Self::bundle`] rewrite the whole state, for example after a key rotation.
     pub fn replace_all(&self) {
         self.replaces_all.set(true);
     }
 
-    /// The parts have been handed in, and the component gives its state this version: what changes from now on, by deltas
-    /// and replayed frames too, is not in a checkpoint bundle.
+    /// Records the component's state version after the parts were loaded. Later changes, including
+    /// loaded deltas and replayed frames, count as missing from the checkpoint bundles.
     pub fn note_version(&self, version: u64) {
         self.version.set(version);
     }
@@ -178,27 +181,31 @@ impl<V: Values> Shelf<V> {
         Ok(())
     }
 
-    /// Whether so many deltas and frames have accumulated that a checkpoint should replace them.
+    /// Returns whether enough deltas and write frames have accumulated to warrant a checkpoint.
     pub fn has_many_writes(&self) -> bool {
         self.known.borrow().values().filter(|value| value.writers.is_none()).count() >= WRITES_MAX
     }
 
-    /// Whether a bundle names a writer that is forgotten. `retired` is the component's `folding.retired`.
+    /// Returns whether a stored bundle contains a retired writer. `retired` calls the component's
+    /// `folding.retired`.
     pub fn has_retired(&self, retired: impl FnOnce(&[String]) -> Vec<String>) -> bool {
         !self.with_retired(retired).is_empty()
     }
 
-    /// The retired writers that bundles name.
+    /// Returns the retired writers that appear in known bundles.
     fn with_retired(&self, retired: impl FnOnce(&[String]) -> Vec<String>) -> Writers {
         let named: Writers = self.known.borrow().values().filter_map(|value| value.writers.clone()).flatten().collect();
         retired(&Vec::from_iter(named)).into_iter().collect()
     }
 
-    /// Stores what has changed since it was last called, and replaces bundles that are small or name a forgotten writer.
-    /// `save` and `retired` are the component's `checkpoint.save` and `folding.retired`. Returns how many bytes were stored.
+    /// Writes a checkpoint, and returns the number of bytes stored.
+    ///
+    /// Stores the changes since the last checkpoint, and compacts bundles that are small or contain
+    /// a retired writer. `save` and `retired` call the component's `checkpoint.save` and
+    /// `folding.retired`.
     ///
     /// # Errors
-    /// The store fails. Nothing is lost: what was not stored is stored the next time.
+    /// Fails if the store does. No data is lost, since the next call stores the remaining changes.
     pub async fn bundle(
         &self,
         mut save: impl FnMut(u64) -> Saved,
@@ -211,7 +218,7 @@ impl<V: Values> Shelf<V> {
             self.version.set(changed.version);
             return Ok(0);
         }
-        // All calls see the same state: nothing is awaited between them.
+        // Both saves see the same state, because there is no `await` between them.
         let Saved { version, parts } = save(0);
         let part_bytes = parts.iter().map(|part| (part.key.clone(), part.stored_bytes())).collect();
         let unsaved_bytes = changed.parts.iter().map(Part::stored_bytes).sum();
@@ -259,7 +266,8 @@ impl<V: Values> Shelf<V> {
         format!("dayfly{separator}{}{separator}{kind}{separator}", self.cluster)
     }
 
-    /// Whether a frame of writes has this key, or a bundle; none if it is no key of this cluster.
+    /// Returns `Some(true)` for the key of a write frame, `Some(false)` for a bundle, and `None`
+    /// for a key that does not belong to this cluster.
     fn is_write(&self, key: &str) -> Option<bool> {
         let is_of = |kind: &str| SEPARATORS.iter().any(|separator| key.starts_with(&self.prefix(kind, *separator)));
         if is_of("write") { Some(true) } else { is_of("state").then_some(false) }

@@ -1,4 +1,4 @@
-//! The settings table, on every host.
+//! Tests that the settings table is consistent and is parsed alike on every host.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,8 @@
-//! What several instances store at once, in any interleaving, with crashes and a store that fails.
+//! Tests key-value checkpoints with concurrent instances, random interleavings, crashes and store
+//! failures.
 //!
-//! The component is a model: dots of writers that are live or dead, where dead wins, as in a chunk. Its parts are cut where
-//! each instance likes, as those of the real one are.
+//! The component is modeled as a set of dots that are live or removed, where removal wins on a
+//! join. As in the real component, each instance splits its state into parts differently.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,7 +35,7 @@ fn encode(dots: &Dots) -> Vec<u8> {
         .collect()
 }
 
-/// The parts that `journal.take` returns for these changes.
+/// Builds the parts that `journal.take` would return for these changes.
 fn delta(dots: &Dots) -> Vec<Part> {
     let part = |(dot, live): (&(u8, u32), &bool)| Part {
         key: format!("{:02x}-delta", dot.0),
@@ -48,15 +49,17 @@ fn decode(bytes: &[u8]) -> Dots {
     bytes.chunks(6).map(dot).collect()
 }
 
-/// A component's state, as far as it is stored.
+/// A model of the component's checkpointed state.
 #[derive(Default)]
 struct Component {
     dots: Dots,
-    /// When each part last changed, by writer and by whether it is above the cut.
+    /// The version at which each part last changed, keyed by writer and by whether the part is at
+    /// or above `cut`.
     changed: BTreeMap<(u8, bool), u64>,
     version: u64,
     cut: u32,
-    /// Whether it has a large part besides, which never changes. Only then are bundles replaced one by one.
+    /// Whether the state also has a large constant part. Without it, every compaction would be a
+    /// full rewrite.
     is_large: bool,
 }
 
@@ -84,7 +87,8 @@ impl Component {
     }
 }
 
-/// A store that all share. Each operation takes two turns of others, and some fail.
+/// A shared mock store. Each operation yields before and after it takes effect. If `fails` is set,
+/// it may fail at either point.
 #[derive(Clone)]
 struct Stored {
     values: Rc<RefCell<BTreeMap<String, Vec<u8>>>>,
@@ -92,7 +96,7 @@ struct Stored {
     fails: bool,
 }
 
-/// Lets others have a turn.
+/// A future that yields once, so that other tasks can run.
 struct Turn(bool);
 
 impl Future for Turn {
@@ -108,11 +112,11 @@ impl Stored {
         Turn(false).await;
         let fate = if self.fails { self.chance.borrow_mut().below(40) } else { 2 };
         if fate == 0 {
-            return Err("not done".to_owned());
+            return Err("failed before taking effect".to_owned());
         }
         let done = operate(&mut self.values.borrow_mut());
         Turn(false).await;
-        if fate == 1 { Err("done, and not known".to_owned()) } else { Ok(done) }
+        if fate == 1 { Err("failed after taking effect".to_owned()) } else { Ok(done) }
     }
 }
 
@@ -134,7 +138,7 @@ impl Values for Stored {
     }
 }
 
-/// Runs what never waits for others.
+/// Polls a future to completion without running other tasks.
 fn at_once<T>(future: impl Future<Output = T>) -> T {
     let mut future = Box::pin(future);
     loop {
@@ -144,7 +148,7 @@ fn at_once<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
-/// The state that a new instance would have now.
+/// Returns the state that a new instance would load now.
 fn state_of(stored: &Stored) -> Dots {
     let whole = Stored { fails: false, ..stored.clone() };
     let loaded = at_once(Shelf::new(whole, "c", "reader").load()).expect("this store works");
@@ -156,7 +160,7 @@ fn state_of(stored: &Stored) -> Dots {
     dots
 }
 
-/// Lives of an instance: it loads, and then writes and bundles, all of it interleaved with others.
+/// Runs one instance: it loads the state, then writes and checkpoints at random.
 async fn live(stored: Stored, acknowledged: Rc<RefCell<Dots>>, number: u8) {
     let draw = |bound| stored.chance.borrow_mut().below(bound);
     let shelf = Shelf::new(stored.clone(), "c", &format!("i{number}"));
@@ -166,7 +170,7 @@ async fn live(stored: Stored, acknowledged: Rc<RefCell<Dots>>, number: u8) {
         let before = acknowledged.borrow().clone();
         match shelf.load().await {
             Ok(loaded) => break (before, loaded),
-            // After a long stop it goes on without what it could not read.
+            // Sometimes continue without loading, as an instance may after a long freeze.
             Err(_) if draw(2) == 0 => break (Dots::new(), Loaded::default()),
             Err(_) => {}
         }
@@ -175,11 +179,11 @@ async fn live(stored: Stored, acknowledged: Rc<RefCell<Dots>>, number: u8) {
     shelf.note_version(component.save(u64::MAX).version);
     loaded.deltas.iter().for_each(|(_, delta)| component.join(&decode(delta)));
     loaded.writes.iter().for_each(|write| component.join(&decode(write)));
-    assert_eq!(lacks(&component.dots, &before), vec![], "others bundled while it loaded");
+    assert_eq!(lacks(&component.dots, &before), vec![], "a concurrent compaction hid writes from the load");
     let mut seq = 0;
     for _ in 0..draw(60) {
         match draw(10) {
-            // A write: a dot of its own, perhaps in place of others that it has seen.
+            // Write a new dot, and remove up to two live ones.
             0..7 => {
                 seq += 1;
                 let mut write = Dots::from([((number, seq), true)]);
@@ -192,7 +196,7 @@ async fn live(stored: Stored, acknowledged: Rc<RefCell<Dots>>, number: u8) {
                     join(&mut acknowledged.borrow_mut(), &write);
                 }
             }
-            // Something from others that is nowhere stored.
+            // Receive a peer's change that is not in the store.
             7 => component
                 .join(&Dots::from([((200 + number % 8, u32::try_from(draw(40)).expect("small")), draw(2) == 0)])),
             _ => drop(shelf.bundle(|since| component.save(since), |_| Vec::new()).await),
@@ -208,7 +212,7 @@ fn lacks(state: &Dots, acknowledged: &Dots) -> Vec<(u8, u32)> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
 
-    /// At any moment a new instance finds all that was acknowledged.
+    /// At any moment, a new instance must load every acknowledged write.
     #[test]
     fn nothing_that_was_acknowledged_is_ever_missing(seed in any::<u64>(), fails in any::<bool>()) {
         let chance = Rc::new(RefCell::new(Rng::new(seed)));
@@ -224,7 +228,7 @@ proptest! {
             }
             let index = draw(tasks.len() as u64) as usize;
             let ended = tasks[index].as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
-            // Or it is killed wherever it is.
+            // Also kill instances at random await points.
             if ended || draw(400) == 0 {
                 drop(tasks.swap_remove(index));
             }
@@ -241,7 +245,7 @@ fn a_long_life_leaves_few_values_and_little_waste() {
     let mut component = Component { version: 1, cut: 100, ..Component::default() };
     let mut bundled = 0;
     for seq in 1..=20_000_u32 {
-        // Of each hundred one stays.
+        // Each write removes its predecessor, except that one in a hundred survives.
         let mut write = Dots::from([((1, seq), true)]);
         if seq % 100 != 1 {
             write.insert((1, seq - 1), false);
@@ -288,7 +292,7 @@ fn what_the_component_refuses_stays_in_the_store() {
     assert_eq!(state_of(&stored), Dots::from([((1, 1), true), ((2, 1), true)]));
 }
 
-/// Has an instance store one write of this writer.
+/// Stores a checkpoint that contains one write by `writer`.
 fn written(shelf: &Shelf<Stored>, writer: u8) {
     let mut component = Component { version: 1, cut: 5, ..Component::default() };
     component.join(&Dots::from([((writer, 1), true)]));
@@ -303,14 +307,14 @@ fn stores_with_the_narrowest_bounds_take_keys_and_values_and_former_keys_are_rep
     *stored.values.borrow_mut() = renamed;
     let shelf = Shelf::new(stored.clone(), "c", "i");
     let loaded = at_once(shelf.load()).expect("the store works");
-    assert!(loaded.parts.len() + loaded.writes.len() > 0 && loaded.broken.is_empty(), "what an earlier version stored");
+    assert!(loaded.parts.len() + loaded.writes.len() > 0 && loaded.broken.is_empty(), "legacy keys must be loaded");
     let mut component = Component { version: 1, cut: 5, ..Component::default() };
     component.join(&Dots::from([((1, 1), true), ((2, 1), true)]));
     at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
     for key in stored.values.borrow().keys() {
-        // What Azure's Cosmos DB refuses in an id.
+        // Azure Cosmos DB rejects these characters in an id.
         assert!(!key.contains(['/', '\\', '?', '#']), "{key}");
-        // What DynamoDB takes as an item.
+        // DynamoDB limits an item, including its key, to 400 KB.
         assert!(key.len() + BUNDLE_BYTES_MAX < 400_000, "{key}");
     }
 }
@@ -329,7 +333,7 @@ fn what_is_of_others_in_the_same_store_is_left_alone() {
     let mut component = Component { version: 1, cut: 5, ..Component::default() };
     component.join(&Dots::from([((1, 1), true)]));
     at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
-    assert_eq!(stored.values.borrow().len(), foreign.len() + 2, "what is broken may be of a newer version");
+    assert_eq!(stored.values.borrow().len(), foreign.len() + 2, "undecodable values must be kept");
 }
 
 #[test]
@@ -366,7 +370,7 @@ fn small_writers_leave_few_values_and_do_not_rewrite_large_ones() {
     let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Rng::new(1))), fails: false };
     let shelf = Shelf::new(stored.clone(), "c", "i");
     let part = |key: String, bytes| Part { key, chunk: vec![0; bytes] };
-    // Each tail is stored alone, between two full values.
+    // Each writer's small second part ends up in a separate value, between two full ones.
     let large = |writer| [part(format!("a{writer}-0"), BUNDLE_BYTES_MAX), part(format!("a{writer}-1"), 45_000)];
     let mut parts: Vec<Part> = (0..20).flat_map(large).collect();
     let checkpoint = |parts: &[Part]| {

@@ -1,4 +1,4 @@
-//! What the platform counts.
+//! Statistics of the local cluster: replica counts, client traffic and the per-replica roster.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,14 +11,15 @@ pub struct Census {
     pub awake: usize,
     pub dormant: usize,
     pub started: u64,
-    /// Killed at random.
+    /// Replicas that were killed at the end of their random lifetime.
     pub killed: u64,
     pub reclaimed: u64,
-    /// Lost by a fault of their own.
+    /// Replicas that stopped because of an error.
     pub lost: u64,
-    /// How many of the living had the whole database when they were last awake.
+    /// Live replicas that had finished bootstrapping when they were last awake.
     pub complete: usize,
-    /// How often the last of these ended: what the others had not been handed was lost, unless it was stored or logged.
+    /// How often the last complete replica stopped. Data that no other replica had received was
+    /// then lost, unless it was in a checkpoint or the broker log.
     pub complete_losses: u64,
     pub extinctions: u64,
 }
@@ -33,7 +34,8 @@ impl Census {
     }
 }
 
-/// Counts what clients do. An operation is one write or read of a key; a batch counts what it holds.
+/// Counters of client traffic. An operation is one read or write of a key, and a batch counts as
+/// the number of operations that it applied.
 #[derive(Debug, Default)]
 pub struct Traffic {
     operations: AtomicU64,
@@ -68,14 +70,16 @@ impl Traffic {
     }
 }
 
+/// A snapshot of one live replica, as input for the keeper.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub name: String,
-    /// Its region's place in the list of regions.
+    /// The index of the replica's region in the platform's settings.
     pub region: usize,
     pub age: Duration,
-    /// How long it has been frozen; none: it is awake.
+    /// How long the replica has been frozen, or `None` if it is awake.
     pub frozen_for: Option<Duration>,
-    /// Whether its life is over, and it goes on only until another has the whole database.
+    /// Whether the replica has exceeded its lifetime, and is only kept until another replica has
+    /// bootstrapped.
     pub is_overdue: bool,
 }

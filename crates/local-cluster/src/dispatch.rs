@@ -1,8 +1,10 @@
-//! Who gets a request: so many at a time for a replica, the most recently used one with room first.
+//! Assigns requests to replicas, with a concurrency limit per replica. The most recently used
+//! replica with spare capacity is preferred.
 //!
-//! A request takes a place in the queue and is handed a turn. Place and turn are values that give back what they stand
-//! for when they are dropped, since a request is dropped wherever it waits once its client has left. Nobody is told to
-//! look for a replica: [`LocalPlatform::dispatch`] reads off the state who gets what, each time that the state changes.
+//! A request takes a ticket in the queue and later receives a permit for a replica. Both are
+//! released on drop, because a request's future can be dropped at any await point when its client
+//! disconnects. Waiters never search for a replica themselves: [`LocalPlatform::dispatch`]
+//! recomputes the assignments whenever the state changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +21,7 @@ use dayfly_server::Refusal;
 
 const QUEUE_WAIT: Duration = Duration::from_secs(10);
 
-/// A place in the queue, given up when it is dropped.
+/// A request's position in the dispatch queue. Dropping it removes the request from the queue.
 struct Place<'a> {
     platform: &'a LocalPlatform,
     number: u64,
@@ -44,7 +46,7 @@ impl LocalPlatform {
                     return Ok(response);
                 }
                 (Err(InvokeError::NotTaken), Some(name)) => return Err(gone(name)),
-                // It ended in between; another one can have the request.
+                // The replica stopped before it accepted the request, so retry on another one.
                 (Err(InvokeError::NotTaken), None) if Instant::now() < deadline => {}
                 (Err(InvokeError::NotTaken), None) => {
                     return Err(Refusal::NoReplica("the replicas stopped before accepting the request".to_owned()));
@@ -54,7 +56,7 @@ impl LocalPlatform {
         }
     }
 
-    /// Has the replica of this name, or any, answer a read whenever the answer changes. That takes a turn only to begin with.
+    /// Starts a watch on the named replica, or on any. It holds a permit only during setup.
     pub async fn watch(self: &Arc<Self>, name: Option<&str>, request: Request) -> Result<Watched, Refusal> {
         let turn = self.turn(name, Instant::now() + QUEUE_WAIT).await?;
         let ended = |_| Refusal::NoReplica("the replica stopped before accepting the request".to_owned());
@@ -67,7 +69,7 @@ impl LocalPlatform {
         if name.is_none() && self.lock().is_too_long_for(place.number, &self.settings) {
             return Err(Refusal::NoReplica("all replicas are busy and the request backlog is full".to_owned()));
         }
-        // Loading what is stored may take long, so whoever asks meanwhile is told soon.
+        // Loading stored state can take long, so fail early while the first replica is starting.
         let until = self.founding_since().map_or(deadline, |since| deadline.min(since + FOUNDING_QUIET));
         match timeout_at(until, &mut place.told).await {
             Ok(Ok(told)) => told,
@@ -97,8 +99,8 @@ impl LocalPlatform {
         Ok(Place { platform: self, number, told })
     }
 
-    /// Hands idle replicas to those who wait for one, first come first, and starts as many as are missing. To be called
-    /// whenever there may be something to hand out.
+    /// Assigns free replicas to queued requests in FIFO order, and starts more replicas if needed.
+    /// Call this after any change that may allow an assignment.
     pub(crate) fn dispatch(self: &Arc<Self>) {
         let (handed, starts) = {
             let mut state = self.lock();
@@ -109,13 +111,14 @@ impl LocalPlatform {
             (handed, self.begin_for_queue(&mut state))
         };
         for (asker, replica) in handed {
-            // If it has left in this moment the turn comes back, is dropped here, and so given to the next.
+            // If the waiter has just gone, the permit is dropped here and passes to the next
+            // request.
             drop(asker.tell.send(Ok(Turn { platform: Arc::clone(self), replica })));
         }
         for start in starts {
             let platform = Arc::clone(self);
             self.replicas.spawn(async move {
-                // One who waits is told of each failure, so this comes to an end.
+                // Each failed start rejects one waiting request, so the retries are bounded.
                 if let Err(error) = start.run().await {
                     let first = platform.lock().first_for_any();
                     first.into_iter().for_each(|asker| asker.refuse(Refusal::NoReplica(error.to_string())));
@@ -125,7 +128,7 @@ impl LocalPlatform {
         }
     }
 
-    /// The region that lacks most of its number.
+    /// Returns the region that is furthest below its target replica count.
     pub(crate) fn barest_region(&self, state: &State) -> usize {
         let regions = self.settings.regions.iter().enumerate();
         let lack = |(region, Region { number, .. }): (usize, &Region)| {
@@ -137,7 +140,8 @@ impl LocalPlatform {
 }
 
 impl State {
-    /// Takes from the queue whoever can have a replica now, and marks those as busy.
+    /// Dequeues the requests that can get a replica now, and counts them against that replica's
+    /// concurrency limit.
     fn hand_out(&mut self, concurrency: usize) -> Vec<(Asker, Replica)> {
         let mut handed = Vec::new();
         let mut any_is_left = true;
@@ -166,9 +170,11 @@ impl State {
         handed
     }
 
-    /// The place in the order of use of the replica that a request for any gets. Of those that have the whole database:
-    /// of the awake ones the one that was used last, else of the frozen ones. Others would deny what they have not been
-    /// handed yet, so they answer only where nobody lives who has it all.
+    /// Chooses a replica for a request that names none, and returns its key in `free`.
+    ///
+    /// Prefers the most recently used complete replica, and an awake one over a frozen one. A
+    /// bootstrapping replica would report existing keys as missing, so it is only chosen if no
+    /// complete replica is alive.
     fn best(&self) -> Option<i64> {
         let (mut frozen, mut unfilled, mut unfilled_frozen) = (None, None, None);
         for (used, name) in self.free.iter().rev() {
@@ -185,7 +191,7 @@ impl State {
         if frozen.is_some() || self.slots.values().any(is_complete) { frozen } else { unfilled.or(unfilled_frozen) }
     }
 
-    /// The replica may be invoked again, if it still lives.
+    /// Returns a permit and marks the replica as most recently used, unless it has stopped.
     pub(crate) fn release(&mut self, name: &str) {
         let Some(slot) = self.slots.get_mut(name).filter(|slot| slot.verdict.is_none() && !slot.has_ended()) else {
             return;
@@ -206,7 +212,8 @@ impl State {
         self.queue.remove(&number)
     }
 
-    /// Whether a request still waits and more do than may. Those for whom replicas are being started do not count.
+    /// Returns whether this request is still queued and the backlog exceeds its limit. Requests
+    /// that the starting replicas will absorb do not count.
     fn is_too_long_for(&self, number: u64, settings: &Settings) -> bool {
         self.queue.len() > settings.queue_max
             && self.queue.contains_key(&number)
@@ -267,7 +274,7 @@ mod tests {
         }
     }
 
-    /// Whether it is done after so much as one look.
+    /// Polls the future once and returns whether it completed.
     async fn is_done<T>(mut asked: Pin<&mut impl Future<Output = T>>) -> bool {
         std::future::poll_fn(|cx| Poll::Ready(asked.as_mut().poll(cx).is_ready())).await
     }
@@ -277,11 +284,11 @@ mod tests {
         let platform = founded(1, 1, None).await;
         let late = Instant::now() + TIMEOUT;
         for name in [None, Some("local-1")] {
-            let turn = platform.turn(name, late).await.expect("nobody else asks");
+            let turn = platform.turn(name, late).await.expect("no other request is queued");
             let mut second = Box::pin(platform.turn(None, late));
             let mut third = pin!(platform.turn(name, late));
             assert!(!is_done(second.as_mut()).await && !is_done(third.as_mut()).await);
-            // The second is given the turn, and its client leaves before it has heard of it.
+            // The second request receives the permit, but is dropped before it is polled again.
             drop(turn);
             drop(second);
             assert!(timeout_at(late, third).await.is_ok_and(|turn| turn.is_ok()));
@@ -306,10 +313,10 @@ mod tests {
                 drop(asked);
                 assert!(platform.lock().queue.is_empty());
                 let answer = tokio::time::timeout(TIMEOUT, platform.invoke(name, write())).await;
-                assert_eq!(answer.map(|answer| answer.map(|answer| answer.status)), Ok(Ok(200)), "{looks} looks");
+                assert_eq!(answer.map(|answer| answer.map(|answer| answer.status)), Ok(Ok(200)), "{looks} polls");
             }
         }
-        // A replica that was started for one of them may still be on its way.
+        // Wait for any replica that is still starting on behalf of a dropped request.
         let late = Instant::now() + TIMEOUT;
         while platform.lock().coming() > 0 {
             assert!(Instant::now() < late);

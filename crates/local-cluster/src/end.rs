@@ -1,4 +1,5 @@
-//! How replicas end: those whose time has come, and all of them when the cluster does.
+//! Stops replicas: individually when they are idle or their lifetime ends, and all together when
+//! the cluster shuts down.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,11 +14,11 @@ use super::platform::{LocalPlatform, State};
 use super::slot::{Slot, Verdict};
 
 const LOOK: Duration = Duration::from_millis(50);
-/// A look that comes so late shows that the process, or the machine, stood still.
+/// A gap this long between two polls means that the process or the machine was paused.
 const STILL: Duration = Duration::from_secs(1);
-/// After that nobody dies for so long: first the replicas have to find each other again.
+/// Extra lifetime granted after a pause, so that the replicas can reconnect before any is killed.
 const REST: Duration = Duration::from_secs(5);
-/// A life lasts at most so many times the mean.
+/// The maximum lifetime, as a multiple of the mean.
 const LIFE_MAX: f64 = 3.0;
 
 impl LocalPlatform {
@@ -26,7 +27,7 @@ impl LocalPlatform {
         mean_life.map(|mean| life(mean, chance.next_f64()))
     }
 
-    /// Ends replicas whose time has come, until the platform is closed. It asks nobody.
+    /// Kills idle and expired replicas until the platform is closed. It never calls into a replica.
     pub async fn reap(self: Arc<Self>) {
         let Some(mortality) = self.settings.mortality else { return };
         let mut last = std::time::Instant::now();
@@ -47,15 +48,18 @@ impl LocalPlatform {
         }
     }
 
-    /// Ends the cluster: nothing is started any more, and the replicas store what they hold, send what they have
-    /// written and say farewell, for as long as disk and broker get on with it. Gives what went wrong.
+    /// Shuts the cluster down gracefully, and returns a message for each failure.
+    ///
+    /// No more replicas are started. The running ones save their state, publish their pending
+    /// writes and leave the cluster, and are given time for as long as the disk and the broker make
+    /// progress.
     pub async fn close(&self) -> Vec<String> {
         let replicas: Vec<Replica> = {
             let mut state = self.lock();
             state.closed = true;
-            // Whoever waits hears from the dropped channel that the cluster is ending.
+            // Dropping the senders notifies the queued requests of the shutdown.
             state.queue.clear();
-            // One that still loads what was stored has nothing new, and what is stored stays.
+            // A replica that is still loading has no new data, so killing it loses nothing.
             state.slots.values().filter(|slot| !slot.is_able).for_each(|slot| slot.replica.kill());
             state.slots.values().filter(|slot| slot.is_able).map(|slot| slot.replica.clone()).collect()
         };
@@ -65,7 +69,8 @@ impl LocalPlatform {
         failures
     }
 
-    /// What a cluster that is ending waits for; none: for nothing.
+    /// Describes what a shutdown is still waiting for, or returns `None` if all replicas have
+    /// stopped.
     pub fn left_to_do(&self) -> Option<String> {
         let living = self.living();
         let unsent: usize = living.iter().map(|(_, report)| report.unsent_writes).sum();
@@ -77,9 +82,11 @@ impl LocalPlatform {
         (!living.is_empty()).then(|| format!("waiting for {replicas} {doing}{sending}"))
     }
 
-    /// What is lost if the process ends now; none: nothing that is known.
+    /// Describes the data that would be lost if the process exited now, or returns `None` if no
+    /// loss is known.
     pub async fn given_up(&self) -> Option<String> {
-        // One that has not begun to leave has not counted its writes; one that is storing does not answer.
+        // Both sources are needed: the report counts unsent writes only once a replica starts to
+        // leave, and a replica that is saving does not respond to status requests.
         let statuses: BTreeMap<String, Status> = self.statuses().await.into_iter().collect();
         let (stores, is_leaving) = (self.settings.stores(), self.lock().closed);
         let (mut unstored, mut unsent) = (0, 0);
@@ -107,7 +114,7 @@ impl LocalPlatform {
 }
 
 impl State {
-    /// Time that passed for nobody counts for no life.
+    /// Postpones all kill and idle deadlines, so that a process pause does not count against them.
     fn prolong_lives(&mut self, by: Duration) {
         for slot in self.slots.values_mut() {
             for at in [&mut slot.dies_at, &mut slot.frozen_since].into_iter().flatten() {
@@ -121,9 +128,9 @@ impl State {
             slot.look(now);
             let is_idle = slot.frozen_since.is_some_and(|since| now.saturating_duration_since(since) >= idle);
             match slot.dies_at {
-                // Wherever it is, and whoever waits for it.
+                // An expired replica is killed even while it is handling requests.
                 Some(at) if at <= now => Some(Verdict::Killed),
-                // One that has a request is about to wake.
+                // A frozen replica with a pending request is about to wake, so it is not idle.
                 Some(_) | None => (is_idle && slot.under_way == 0 && slot.is_able).then_some(Verdict::Reclaimed),
             }
         };
@@ -131,28 +138,29 @@ impl State {
         living.filter_map(|(name, slot)| Some((name.clone(), verdict(slot)?))).collect()
     }
 
-    /// Ends a replica, unless nobody else who is awake has the whole database: then it lives on until another has been
-    /// filled from it, however long that takes. One that is frozen does not count: its inbox may have been too small for
-    /// what was written since.
+    /// Kills a replica, unless it is complete and no other complete replica is awake.
+    ///
+    /// In that case it lives until another replica has bootstrapped from it. Frozen replicas do not
+    /// count, because their inboxes may have overflowed since they froze.
     fn end(&mut self, name: &str, verdict: Verdict) {
         let is_complete = |slot: &Slot| slot.verdict.is_none() && slot.is_complete();
         let is_needed = self.slots.get(name).is_some_and(is_complete)
             && !self.slots.iter().any(|(other, slot)| other != name && slot.is_awake() && is_complete(slot));
         let Some(slot) = self.slots.get_mut(name).filter(|_| !is_needed) else { return };
         slot.verdict = Some(verdict);
-        // It gets no request any more.
+        // Stop assigning requests to this replica.
         self.free.remove(&slot.used);
         slot.replica.kill();
     }
 }
 
-/// Has a replica leave. Gives what went wrong.
+/// Makes a replica leave the cluster gracefully. Returns an error message if that fails.
 async fn farewell(replica: Replica) -> Option<String> {
     let (name, has_left) = (replica.name(), replica.leave().await);
     let report = replica.report();
     match report.stored {
         _ if !has_left => match replica.ended().await {
-            // The platform's doing, just before.
+            // The platform killed the replica just before the shutdown, which is not a failure.
             Ended::Killed => None,
             ended => Some(format!("{name} did not shut down cleanly: {ended}")),
         },
@@ -164,7 +172,8 @@ async fn farewell(replica: Replica) -> Option<String> {
     }
 }
 
-/// How long a replica lives, for a chance from 0 to below 1: each moment is as deadly as any other, up to [`LIFE_MAX`].
+/// Maps a uniform sample in `[0, 1)` to an exponentially distributed lifetime, capped at
+/// [`LIFE_MAX`] times the mean.
 fn life(mean: Duration, chance: f64) -> Duration {
     mean.mul_f64((-(1.0 - chance).ln()).min(LIFE_MAX))
 }
@@ -179,7 +188,7 @@ mod tests {
         let mut chance = Chance::new(1);
         let lives: Vec<f64> = (0..10_000).map(|_| life(mean, chance.next_f64()).as_secs_f64()).collect();
         let average = lives.iter().sum::<f64>() / lives.len() as f64;
-        // Cut at three times the mean, the average is 1 - e^-3 of it.
+        // Capping at three times the mean lowers the average by a factor of 1 - e^-3.
         assert!((9.2..9.8).contains(&average), "{average}");
         assert!(lives.iter().all(|life| (0.0..=30.0).contains(life)));
         assert!(lives.contains(&30.0));

@@ -1,13 +1,12 @@
-//! What replicas leave behind: a folder with a subfolder for the stored state of each.
+//! The data directory of `dayfly up`, which has one subdirectory of checkpoints per replica.
 //!
-//! Replicas of `up` have names that begin anew with each run, so a name says nothing about who was whose successor.
-//! What a former run, or a replica that died, left is therefore taken over by the next replica that starts, whichever
-//! it is: it loads the parts, since parts join, and once its own folder holds them all, those it came from are removed.
-//! Nothing is removed before that, and if the heir dies first, the next one inherits. What could not be read is never
-//! removed.
+//! Replica names restart with each run, so a name does not identify a successor. Instead, the next
+//! replica to start adopts every subdirectory that an earlier run or a dead replica abandoned. It
+//! loads and joins their parts, and deletes them only once its own subdirectory holds the merged
+//! state. If it dies first, the next replica adopts them. Unreadable files are never deleted.
 //!
-//! Somebody else may have put other folders there. Those without stored state are not touched; a copy of a replica's folder is read
-//! once, and stays as it is.
+//! Users may add other subdirectories. Those without checkpoints are ignored, and a copy of a
+//! replica's directory is loaded once and left in place.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,25 +19,28 @@ use dayfly_engine::{DirectoryVault, FolderLock, Loaded, Vault, VaultError, first
 use dayfly_host::settings::is_name;
 use tracing::{info, warn};
 
-/// Between a replica's name and a number, in the name of a folder that somebody inherits. No name has it.
+/// Separates the replica name from a unique suffix in an adopted directory's name. Replica names
+/// cannot contain this character.
 const LEFT: char = '~';
-/// The longest name of a replica.
+/// The maximum length of a replica name.
 const NAME_MAX: usize = 64;
 
-/// The folder. It is one process's: a second one would have replicas of the same names, and store nothing.
+/// The data directory of a local cluster. It is locked by one process, because a second process
+/// would use the same replica names and be unable to save.
 #[derive(Debug)]
 pub struct Estate {
     lock: FolderLock,
-    /// The folders that stay as they are, and whose state this process has stored. Held locked while a replica takes folders: nobody
-    /// else does between its look at one and its renaming.
+    /// The copied directories whose state this process has already saved. The lock also serializes
+    /// adoption, so that no other replica can claim a directory between its check and its rename.
     taking: Mutex<BTreeSet<PathBuf>>,
 }
 
 impl Estate {
-    /// Makes the folder if it is not there, and tries whether anything can be stored in it.
+    /// Creates and locks the directory, and checks that it is writable.
     ///
     /// # Errors
-    /// Another process uses it or a subfolder, and the text names it; or nothing can be stored; or it is the folder of one replica.
+    /// Fails if another process uses the directory or a subdirectory, if it is not writable, or if
+    /// it is the data directory of a single replica.
     pub fn open(root: impl Into<PathBuf>) -> Result<Self, VaultError> {
         let root = root.into();
         if DirectoryVault::has_parts(&root) && replicas_in(&root).is_ok_and(|folders| folders.is_empty()) {
@@ -53,7 +55,8 @@ impl Estate {
         lock.try_writing()?;
         let estate = Self { lock, taking: Mutex::default() };
         for path in replicas_in(estate.lock.path())? {
-            // That of a single node, or of an earlier version, which locks nothing but subfolders.
+            // `dayfly node` and older versions lock only the subdirectory. If it is locked, `take`
+            // produces the error that names the owner.
             if let Ok(None) = FolderLock::try_take(&path) {
                 FolderLock::take(path)?;
             }
@@ -61,7 +64,8 @@ impl Estate {
         Ok(estate)
     }
 
-    /// The vault of a replica that starts: a folder of its own, and what others left. Blocks for as long as the disk takes.
+    /// Returns the checkpoint store for a new replica: its own subdirectory plus all abandoned
+    /// ones. Blocks on disk I/O.
     pub fn vault(self: &Arc<Self>, name: &str) -> Heir {
         let known = locked(&self.taking);
         let mut folders = Folders::default();
@@ -88,12 +92,13 @@ impl Estate {
         if !folders.left.is_empty() {
             info!(replica = name, "adopting the stored state of {} stopped replicas", folders.left.len());
         }
-        // If there is no room for it now, there may be when something is to be stored.
+        // If the directory cannot be created now, the first save tries again.
         folders.own = self.own(name).ok();
         Heir { estate: Arc::clone(self), name: name.to_owned(), folders: Mutex::new(folders) }
     }
 
-    /// Opens a subfolder under a name that no replica has, so that its own is free. None if a replica uses it.
+    /// Opens an abandoned subdirectory, renaming it so that its replica name can be reused. Returns
+    /// `None` if a live replica holds it.
     fn take_over(&self, path: PathBuf, whose: &str) -> Result<Option<DirectoryVault>, VaultError> {
         let Some(vault) = DirectoryVault::try_open(&path)? else { return Ok(None) };
         if path.file_name().is_some_and(|name| name.to_string_lossy().contains(LEFT)) {
@@ -101,24 +106,25 @@ impl Estate {
         }
         drop(vault);
         let renamed = self.unused(whose);
-        // One that cannot be renamed is as good under its name: its heir has another.
+        // If the rename fails, adopt the directory under its old name. A new replica of that name
+        // then uses a different directory.
         let path = if fs::rename(&path, &renamed).is_ok() { renamed } else { path };
         DirectoryVault::try_open(&path)
     }
 
-    /// The folder of a replica of this name: called like it, if that can be used.
+    /// Opens the replica's own subdirectory, falling back to a unique name if `name` is unusable.
     fn own(&self, name: &str) -> Result<DirectoryVault, VaultError> {
         DirectoryVault::open(self.lock.path().join(name)).or_else(|error| {
             let other = self.unused(name);
             DirectoryVault::open(&other).map_err(|_| {
-                // Made and not to be used; it is empty.
+                // Remove the empty directory that the failed open may have created.
                 let _ = fs::remove_dir(other);
                 error
             })
         })
     }
 
-    /// Where no subfolder is yet.
+    /// Returns an unused subdirectory path derived from the replica name.
     fn unused(&self, whose: &str) -> PathBuf {
         let mut number = 0;
         loop {
@@ -131,7 +137,7 @@ impl Estate {
     }
 }
 
-/// The subfolders with stored state.
+/// Lists the subdirectories of `root` that contain checkpoints.
 pub fn replicas_in(root: &Path) -> Result<Vec<PathBuf>, VaultError> {
     let entries = fs::read_dir(root).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let entries = entries.map_err(|error| VaultError(format!("{} cannot be read: {error}", root.display())))?;
@@ -139,14 +145,15 @@ pub fn replicas_in(root: &Path) -> Result<Vec<PathBuf>, VaultError> {
     Ok(folders.map(fs::DirEntry::path).filter(|path| DirectoryVault::is_at(path)).collect())
 }
 
-/// The name of the replica that had a folder first. None: it is a copy.
+/// Returns the name of the replica that created a directory, or `None` if the directory is a copy.
 fn whose(path: &Path) -> Option<String> {
     let name = path.file_name()?.to_str()?;
     let without_number = |name: &str| name.split(LEFT).next().unwrap_or_default().to_owned();
     let whose = without_number(name);
     let is_first = match first_name(path) {
         Some(first) => without_number(&first) == whose,
-        // Of an earlier version: a replica's name ends with a number, and what people add to that of a copy mostly does not.
+        // Older versions did not record the original name. Replica names end in a number, while the
+        // suffixes that users give to copies usually do not.
         None => whose.rsplit_once('-').is_some_and(|(_, last)| {
             last.ends_with(|last: char| last.is_ascii_digit()) && last.bytes().all(|byte| byte.is_ascii_alphanumeric())
         }),
@@ -158,7 +165,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The vault of a replica that takes over what others left.
+/// The checkpoint store of one replica, which also loads the directories that it has adopted.
 #[derive(Debug)]
 pub struct Heir {
     estate: Arc<Estate>,
@@ -168,13 +175,13 @@ pub struct Heir {
 
 #[derive(Clone, Debug, Default)]
 struct Folders {
-    /// None if it could not be made yet.
+    /// The replica's own directory, or `None` if it could not be created yet.
     own: Option<DirectoryVault>,
-    /// Those that others left, until what is in them is in the own one.
+    /// Abandoned directories, which are deleted once their state is saved in `own`.
     left: Vec<DirectoryVault>,
-    /// Those that stay as they are, until what is in them is in the own one too.
+    /// Copied directories, which are loaded but never modified. Cleared after the first save.
     staying: Vec<DirectoryVault>,
-    /// Those that could not be taken over.
+    /// The errors for directories that could not be adopted.
     unread: Vec<VaultError>,
 }
 
@@ -207,7 +214,8 @@ impl Vault for Heir {
                 match vault.load().await {
                     Ok(Loaded { parts, broken }) => {
                         loaded.broken.extend(broken);
-                        // Replicas of one cluster leave mostly the same.
+                        // Replicas of one cluster store mostly identical parts, so deduplicate as
+                        // we go.
                         loaded.parts.extend(parts);
                         loaded.parts.sort_unstable_by(|a, b| (&a.key, &a.chunk).cmp(&(&b.key, &b.chunk)));
                         loaded.parts.dedup();
@@ -222,8 +230,8 @@ impl Vault for Heir {
     fn store(&self, parts: Vec<Part>) -> BoxFuture<'_, Result<(), VaultError>> {
         Box::pin(async move {
             let own = self.own().await?;
-            // The first store after a load has everything (`checkpoint.save` with a version of 0), also what was
-            // inherited.
+            // The first save after a load contains the whole state (`checkpoint.save` from version
+            // 0), including the adopted data, so the adopted directories can be deleted with it.
             let left = locked(&self.folders).left.clone();
             for error in own.store_all(parts, left).await? {
                 warn!("{} (its contents are now saved elsewhere)", error.0);
@@ -240,7 +248,7 @@ impl Vault for Heir {
         })
     }
 
-    // The folders that others left are cleared as a whole.
+    // Only our own keys are listed, because adopted directories are deleted as a whole.
     fn keys(&self) -> Vec<String> {
         locked(&self.folders).own.as_ref().map(Vault::keys).unwrap_or_default()
     }
@@ -287,7 +295,7 @@ mod tests {
         let folder = ScratchPath::new("inherited");
         let estate = Arc::new(Estate::open(&*folder).expect("it can be made"));
         {
-            // Both live at first, so neither inherits from the other.
+            // Both replicas are alive at the same time, so neither adopts the other's directory.
             let heirs = ["a-1", "a-2"].map(|name| (estate.vault(name), name));
             for (heir, name) in &heirs {
                 heir.store(vec![part(name)]).await.expect("it can be written");
@@ -296,12 +304,16 @@ mod tests {
         let unlucky = estate.vault("a-1");
         assert_eq!(keys(&unlucky.load().await.expect("it can be read")), ["a-1", "a-2"]);
         drop(unlucky);
-        // The heir died before it stored anything: the next one inherits.
+        // The adopting replica died before its first save, so the next replica adopts the data.
         let heir = estate.vault("a-3");
         let loaded = heir.load().await.expect("it can be read");
         assert_eq!(keys(&loaded), ["a-1", "a-2"]);
         let neighbour = estate.vault("a-4");
-        assert_eq!(keys(&neighbour.load().await.expect("it can be read")), [""; 0], "they are taken");
+        assert_eq!(
+            keys(&neighbour.load().await.expect("it can be read")),
+            [""; 0],
+            "the directories are already adopted"
+        );
         heir.store(loaded.parts).await.expect("it can be written");
         assert_eq!(names(&folder), ["a-3", "a-4", "lock"]);
     }
@@ -323,7 +335,7 @@ mod tests {
             heir.store(loaded.parts).await.expect("it can be written");
             assert_eq!(names(&left), ["lock", "x.part"]);
         }
-        fs::write(left.join("x.part"), &written).expect("it can be mended");
+        fs::write(left.join("x.part"), &written).expect("the file can be restored");
         assert_eq!(keys(&estate.vault("a-1").load().await.expect("it can be read")), ["x", "y"]);
     }
 
@@ -364,7 +376,7 @@ mod tests {
             .expect("it can be written");
         let error = Estate::open(folder.join("n")).expect_err("it has one replica's parts").to_string();
         assert!(error.contains("dayfly node"), "{error}");
-        Estate::open(&*folder).expect("its parent has a folder for each");
+        Estate::open(&*folder).expect("the parent is a cluster directory");
         fs::write(folder.join("lock"), "my own text").expect("it can be written");
         let error = Estate::open(&*folder).expect_err("the file is not ours").to_string();
         assert!(error.contains("is not a Dayfly lock file"), "{error}");
@@ -381,8 +393,8 @@ mod tests {
                 starts.map(|start| start.join().expect("it does not panic")).into()
             });
             for heir in &heirs {
-                let own = locked(&heir.folders).own.clone().expect("its folder is its own");
-                assert!(own.path().is_dir(), "{} is its own", own.path().display());
+                let own = locked(&heir.folders).own.clone().expect("the replica has a directory");
+                assert!(own.path().is_dir(), "{} must still exist", own.path().display());
             }
         }
     }
@@ -395,7 +407,7 @@ mod tests {
         assert!(error.contains(&*folder.to_string_lossy()), "{error}");
         fs::remove_file(&folder).expect("it can be removed");
 
-        // As an earlier version uses it, which locks subfolders alone.
+        // Simulate an older version, which locks only the subdirectories.
         let used = DirectoryVault::open(folder.join("a-1")).expect("it can be made");
         let error = Estate::open(&*folder).expect_err("it is in use").to_string();
         assert!(error.contains(&format!("a-1 is in use by process {}", std::process::id())), "{error}");

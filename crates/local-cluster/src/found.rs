@@ -1,4 +1,4 @@
-//! How replicas begin: those of a new cluster, and each of the later ones.
+//! Starts replicas: the initial set of a new cluster, and later ones on demand.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use super::platform::{LocalPlatform, Region, State};
 use super::slot::Slot;
 
 const STARTS_AT_ONCE: usize = 32;
-/// How long the first replica may take until those who wait for it are told so.
+/// How long the first replica may take to start before waiting clients are notified of the delay.
 pub const FOUNDING_QUIET: Duration = Duration::from_secs(2);
-/// How many times as long as a newcomer waits for anybody the first replica, with what was stored, has until it is
-/// complete. After that others are started all the same: it is being filled by replicas elsewhere.
+/// How long to wait for the first replica to become complete, as a multiple of the bootstrap
+/// timeout. If it takes longer, it is bootstrapping from remote peers, and the others start anyway.
 const FOUNDER_WAITS: u32 = 3;
 
-/// A replica that is being started. It is counted as such until it has a slot, or this is dropped.
+/// A replica start in progress. It counts in `starting` until it gets a slot or is dropped.
 pub(crate) struct Start {
     platform: Arc<LocalPlatform>,
     region: usize,
@@ -35,8 +35,10 @@ impl Drop for Start {
 }
 
 impl LocalPlatform {
-    /// Begins the cluster: one founder, who asks nobody for the database unless others may be there already, and then
-    /// all the others, who do. They have nobody else to ask, so the founder has loaded all that is stored before.
+    /// Starts the cluster's initial replicas.
+    ///
+    /// The first replica starts alone, and skips bootstrapping unless remote peers may exist. It
+    /// loads all stored state before the others start, because they bootstrap from it.
     pub async fn found(self: &Arc<Self>) -> Result<(), StartError> {
         let places: Vec<usize> = self
             .settings
@@ -61,7 +63,7 @@ impl LocalPlatform {
         }
         let mut state = self.lock();
         state.founded = true;
-        // However long all that took, lives begin now.
+        // Start the lifetimes only now, so that a slow startup does not count against them.
         let State { slots, chance, .. } = &mut *state;
         slots.values_mut().for_each(|slot| slot.live(self.life(chance)));
         drop(state);
@@ -74,7 +76,7 @@ impl LocalPlatform {
         let settled = report.wait_for(|report| report.complete || matches!(report.phase, Phase::Ended(_)));
         if self.settings.stores() {
             let waits = Duration::from_millis(self.settings.options.config.bootstrap_ms.into()) * FOUNDER_WAITS;
-            // What became of it its report tells.
+            // The outcome is read from the report below, so a timeout needs no handling.
             let _ = timeout(waits, settled).await;
         }
         match founder.report().phase {
@@ -84,7 +86,7 @@ impl LocalPlatform {
         }
     }
 
-    /// Since when the first replica is being started; none once it answers.
+    /// Returns when the first replica began starting, or `None` once it serves requests.
     pub fn founding_since(&self) -> Option<Instant> {
         self.lock().founding_since
     }
@@ -97,8 +99,10 @@ impl LocalPlatform {
         }
     }
 
-    /// Starts a replica in a region and wakes it, so that it asks for the database. The future gives it when it has loaded
-    /// what was stored; none if the platform was closed meanwhile. The start goes on if nobody waits for it.
+    /// Starts a replica in a region and wakes it, so that it bootstraps.
+    ///
+    /// The future resolves once the replica has loaded the stored state, or to `None` if the
+    /// platform was closed meanwhile. Dropping the future does not cancel the start.
     pub fn start(
         self: &Arc<Self>,
         region: usize,
@@ -106,7 +110,7 @@ impl LocalPlatform {
     ) -> impl Future<Output = Result<Option<Replica>, StartError>> + Send + use<> {
         let start = self.begin(&mut self.lock(), region, founder);
         let running = self.replicas.spawn(start.run());
-        // A start does not panic; it is cancelled only with its runtime, when the process ends.
+        // The task does not panic, so a join error means that the runtime is shutting down.
         async move {
             running.await.unwrap_or_else(|error| {
                 let lost = Lost { cause: Cause::NotStarted, detail: error.to_string() };
@@ -126,13 +130,14 @@ impl LocalPlatform {
         if founder {
             config.bootstrap_ms = 0;
         } else if state.slots.values().any(|slot| slot.complete) {
-            // Those who have the database may all be frozen now, or busy.
+            // A complete replica exists but may be frozen or busy, so use the longer bootstrap
+            // timeout.
             config.bootstrap_ms = SERVED_MS;
         }
         Start { platform: Arc::clone(self), region, options, is_enrolled: false }
     }
 
-    /// Begins as many starts as those who wait for whichever replica lack, if there is room.
+    /// Prepares as many replica starts as the queued requests need, up to the replica limit.
     pub(crate) fn begin_for_queue(self: &Arc<Self>, state: &mut State) -> Vec<Start> {
         let room = self.settings.replicas_max.saturating_sub(state.slots.len() + state.starting.iter().sum::<usize>());
         if room == 0 || !state.founded || !state.free.is_empty() || state.queue.is_empty() {
@@ -170,7 +175,8 @@ impl Start {
             }
         });
         platform.wake(&name).await;
-        // It first loads what was stored. If it ends over that, it is buried.
+        // Wait until the stored state is loaded. If the replica stops instead, the task above
+        // removes it.
         let _ = replica.watch().wait_for(|report| report.wakes > 0 || matches!(report.phase, Phase::Ended(_))).await;
         platform.admit(&name);
         platform.dispatch();
@@ -186,7 +192,7 @@ impl Start {
         self.is_enrolled = true;
         state.counted.started += 1;
         state.unused -= 1;
-        // To be started is not to be used: whoever has served comes before whoever is still being filled.
+        // A negative `used` value ranks the new replica behind all that have served a request.
         let mut slot = Slot::new(replica.clone(), self.region, state.unused);
         if state.founded {
             slot.live(self.platform.life(&mut state.chance));
@@ -208,7 +214,7 @@ impl LocalPlatform {
 }
 
 impl State {
-    /// How many replicas will be able to answer soon.
+    /// Returns the number of replicas that are starting or still loading.
     pub(crate) fn coming(&self) -> usize {
         self.starting.iter().sum::<usize>() + self.slots.values().filter(|slot| !slot.is_able).count()
     }

@@ -1,4 +1,4 @@
-//! The platform as the HTTP server sees it.
+//! Implements the HTTP server's backend trait for the local cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,16 +1,16 @@
-//! The keeper: it sees to it that each region has its number of replicas and that they hand the database on.
+//! The keeper of a local cluster, which maintains each region's replica count and ensures that the
+//! data passes from old replicas to new ones.
 //!
-//! It knows what any client may: who lives (it started them), how long they have been frozen, and what awake ones
-//! answer to `GET /v1/status`. On a real platform it would be a scheduled function. Its rules:
+//! It uses only what a scheduled function on a real platform could know: which replicas it started,
+//! how long each has been frozen, and the `GET /v1/status` of the awake ones. Its rules are:
 //!
-//! 1. A region that has fewer than its number gets new ones. A new one is kept awake until it says that it is complete.
-//! 2. Some complete replicas are awake at any time ([`Policy::awake_min`]), so that newcomers find somebody to ask.
-//! 3. In each region one after the other is woken, the one that has been frozen longest first, at such a pace that each
-//!    comes round within [`Policy::wake_within`]; so each takes in what waits for it, and is not reclaimed.
-//! 4. A replica of a certain age is no longer woken, once others are complete: the platform reclaims it, and its
-//!    successor has the database from the others. So the database outlives every replica of today.
+//! 1. A region below its target gets new replicas, which stay awake until they are complete.
+//! 2. [`Policy::awake_min`] complete replicas are always awake, as bootstrap sources.
+//! 3. Frozen replicas are woken in turn, so they drain their inboxes and are not reclaimed.
+//! 4. An old replica is no longer woken once others are complete, so the platform reclaims it.
 //!
-//! The database lives while one complete replica does, awake or frozen: all others may die in the same moment.
+//! Rule 3 takes the longest-frozen replica first, and reaches each within [`Policy::wake_within`].
+//! The database survives as long as one complete replica does, whether awake or frozen.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,30 +26,30 @@ use super::platform::LocalPlatform;
 /// How a keeper maintains an ephemeral cluster.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Policy {
-    /// Each frozen replica is woken in about so long.
+    /// The approximate interval at which each frozen replica is woken.
     pub wake_within: Duration,
-    /// How many complete replicas are to be awake at any time.
+    /// The minimum number of complete replicas to keep awake.
     pub awake_min: usize,
-    /// From which age on a replica is left to be reclaimed.
+    /// The age at which a replica is no longer woken, so that the platform reclaims it.
     pub renew_age: Duration,
 }
 
 const LOOK: Duration = Duration::from_millis(250);
-/// A replica that does not become complete is kept awake no longer than this.
+/// The longest time for which a bootstrapping replica is kept awake.
 const FILL_MAX: Duration = Duration::from_secs(60);
-/// Of a region's number, one in so many is left to be reclaimed at once.
+/// At most one in this many of a region's replicas is retired at a time.
 const RENEWED_AT_ONCE: usize = 4;
 
 /// Starts and wakes replicas, so that the database outlives each of them.
 pub struct Keeper {
     platform: Arc<LocalPlatform>,
-    /// None: it only starts replicas in place of lost ones.
+    /// The wake policy. With `None`, the keeper only replaces lost replicas.
     policy: Option<Policy>,
-    /// Who has said to be complete.
+    /// The replicas that have reported being complete.
     complete: BTreeSet<String>,
-    /// Who is left to be reclaimed.
+    /// The replicas that are no longer woken, so that they get reclaimed.
     retired: BTreeSet<String>,
-    /// How many replicas of each region are due to be woken, with what is left over from earlier rounds.
+    /// The fractional number of wakes per region that is carried over to the next round.
     due: Vec<f64>,
     last_round: Instant,
 }
@@ -86,7 +86,7 @@ impl Keeper {
         self.start_missing(&roster);
     }
 
-    /// Rule 4.
+    /// Retires the oldest replica of each region if enough others are complete (rule 4).
     fn retire(&mut self, roster: &[Entry], policy: Policy) {
         for (region, wanted) in self.platform.settings.regions.iter().enumerate() {
             let here = || roster.iter().filter(move |entry| entry.region == region);
@@ -102,7 +102,8 @@ impl Keeper {
         }
     }
 
-    /// Rules 2 and 3, and the second half of 1.
+    /// Wakes bootstrapping replicas, enough complete ones, and those whose turn has come (rules 1
+    /// to 3).
     async fn wake(&mut self, roster: &[Entry], policy: Policy) {
         let mut wake: BTreeSet<&str> = BTreeSet::new();
         let kept = || roster.iter().filter(|entry| !self.retired.contains(&entry.name));
@@ -113,7 +114,7 @@ impl Keeper {
             }
         }
         let is_complete = |entry: &&Entry| self.complete.contains(&entry.name);
-        // The retired ones count: while they are awake they can be asked.
+        // Retired replicas count too, since they can serve a bootstrap while they are awake.
         let awake = roster.iter().filter(is_complete).filter(|entry| entry.frozen_for.is_none()).count();
         let longest_frozen = |mut entries: Vec<&'_ Entry>| -> Vec<String> {
             entries.retain(|entry| entry.frozen_for.is_some());
@@ -123,7 +124,8 @@ impl Keeper {
         let mut chosen: Vec<String> = Vec::new();
         let frozen = longest_frozen(kept().filter(is_complete).collect());
         chosen.extend(frozen.into_iter().take(policy.awake_min.saturating_sub(awake)));
-        // If there is nobody else, one that was to be reclaimed has to hand the database on first.
+        // As a last resort, wake any replica, even a retired one, so that new replicas can
+        // bootstrap.
         if awake == 0 && chosen.is_empty() {
             let complete: Vec<&Entry> = roster.iter().filter(is_complete).collect();
             let able = if complete.is_empty() { roster.iter().collect() } else { complete };
@@ -132,7 +134,8 @@ impl Keeper {
         let passed = std::mem::replace(&mut self.last_round, Instant::now()).elapsed();
         for (region, wanted) in self.platform.settings.regions.iter().enumerate() {
             let pace = wanted.number as f64 / policy.wake_within.as_secs_f64();
-            // What was due while nobody was frozen is not made up for.
+            // Carry over only the fraction, so that wakes do not accumulate while no replica is
+            // frozen.
             let due = (self.due[region] + passed.as_secs_f64() * pace).min(wanted.number as f64);
             self.due[region] = due.fract();
             let frozen = longest_frozen(kept().filter(|entry| entry.region == region).collect());
@@ -147,7 +150,8 @@ impl Keeper {
         woken.join_all().await;
     }
 
-    /// Rule 1. A start may take long, and nobody waits for it; one that fails is tried again in the next round.
+    /// Starts replicas in regions below their target (rule 1). Starts run in the background, and a
+    /// failed one is retried in the next round.
     fn start_missing(&self, roster: &[Entry]) {
         for (region, wanted) in self.platform.settings.regions.iter().enumerate() {
             let stays = |entry: &&Entry| !entry.is_overdue && !self.retired.contains(&entry.name);

@@ -1,4 +1,6 @@
-//! The platform: it has replicas, gives them requests as a serverless platform would, and ends them as one would.
+//! An in-process emulation of a serverless platform: its configuration and shared state.
+//!
+//! Dispatching, starting, waking and stopping replicas are implemented in the sibling modules.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,31 +23,31 @@ use super::slot::{Slot, Verdict};
 /// The configuration of a local cluster.
 #[derive(Clone)]
 pub struct Settings {
-    /// How replicas are run, but for what tells them apart.
+    /// The options common to all replicas. The name, region and zone are set per replica.
     pub options: ReplicaOptions,
-    /// Where the replicas claim to run.
+    /// The regions that the replicas are labeled with.
     pub regions: Vec<Region>,
-    /// Whether the first replica founds the cluster, since nobody can be there already.
+    /// Whether the cluster is known to be new, so that the first replica can skip bootstrapping.
     pub founds: bool,
-    /// Stands in every name, before its number: on a broker that others use too, names must not be theirs. May be
-    /// empty.
+    /// A possibly empty tag before the number in each replica name, which keeps names unique on a
+    /// shared broker.
     pub name_mark: String,
-    /// How many requests a replica answers at a time.
+    /// The maximum number of concurrent requests per replica.
     pub concurrency: usize,
-    /// How the platform ends them; none: it does not.
+    /// When the platform kills replicas, or `None` if it never does.
     pub mortality: Option<Mortality>,
-    /// The most replicas at once. While all are busy and there are fewer, another is started.
+    /// The maximum number of replicas. Below it, another is started whenever all are busy.
     pub replicas_max: usize,
-    /// The most requests that may wait for a replica.
+    /// The maximum number of requests that may wait for a replica.
     pub queue_max: usize,
     /// Seeds the random lifetimes.
     pub seed: u64,
-    /// The folder where state is stored, if it is one.
+    /// The data directory, if state is stored on disk.
     pub estate: Option<Arc<Estate>>,
 }
 
 impl Settings {
-    /// Whether state is stored, in a folder or a bucket.
+    /// Returns whether state is saved to a directory or a bucket.
     pub fn stores(&self) -> bool {
         self.estate.is_some() || self.options.stores()
     }
@@ -54,18 +56,19 @@ impl Settings {
 /// A group of replicas with the same region label.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Region {
-    /// The label.
+    /// The region's label.
     pub name: String,
-    /// How many replicas it should have.
+    /// The target number of replicas in the region.
     pub number: usize,
 }
 
-/// When the platform kills a replica.
+/// The conditions under which the platform kills a replica.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Mortality {
-    /// After so long without being woken.
+    /// How long a replica may stay frozen before it is reclaimed.
     pub idle: Duration,
-    /// At random, after so long on average, and three times that at most; none: never.
+    /// The mean of the random lifetime, which is capped at three times the mean. `None` disables
+    /// random kills.
     pub mean_life: Option<Duration>,
 }
 
@@ -76,10 +79,11 @@ pub struct LocalPlatform {
     pub(crate) settings: Settings,
     pub(crate) runtime: Runtime,
     pub(crate) broker: Arc<dyn Broker>,
-    /// Where replicas run: not where sockets are served, so that no long call keeps a connection waiting.
+    /// The runtime that runs the replicas. It is separate from the HTTP runtime, so that a long
+    /// call into a component does not stall connections.
     pub(crate) replicas: Handle,
     state: Mutex<State>,
-    /// Counts the requests of clients.
+    /// The counters of client requests and operations.
     pub traffic: Traffic,
     pub(crate) answers: Answers,
     pub(crate) changed: Notify,
@@ -87,26 +91,26 @@ pub struct LocalPlatform {
 
 pub(crate) struct State {
     pub(crate) slots: BTreeMap<String, Slot>,
-    /// The replicas that can be given a request now, by their last use.
+    /// The replicas that can accept a request, keyed by their `used` value.
     pub(crate) free: BTreeMap<i64, String>,
-    /// Who waits for a replica, first come first.
+    /// The requests waiting for a replica, keyed by ticket number in arrival order.
     pub(crate) queue: BTreeMap<u64, Asker>,
-    /// The last place that was given in the queue.
+    /// The last ticket number that was issued.
     pub(crate) places: u64,
-    /// How many replicas are being started and have no slot yet, by region.
+    /// The number of replicas per region that are starting and have no slot yet.
     pub(crate) starting: Vec<usize>,
-    /// The place in the order of the last use; positive.
+    /// The last `used` value assigned after a request. Counts up from zero.
     pub(crate) uses: i64,
-    /// The place in the order of the last start; negative.
+    /// The last `used` value assigned to a new replica. Counts down from zero.
     pub(crate) unused: i64,
     pub(crate) names: u64,
     pub(crate) chance: Chance,
     pub(crate) counted: Census,
-    /// Since when the first replica is being started; none once it answers.
+    /// When the first replica began starting, or `None` once it serves requests.
     pub(crate) founding_since: Option<Instant>,
-    /// All that the cluster begins with have been started. Before that none is started for a request.
+    /// Whether all initial replicas have started. Until then, none is started on demand.
     pub(crate) founded: bool,
-    /// Nothing is started any more.
+    /// Set at shutdown, after which no replica is started.
     pub(crate) closed: bool,
 }
 
@@ -141,7 +145,7 @@ impl LocalPlatform {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
-        // Nothing panics between two changes that belong together.
+        // Ignoring poisoning is safe, because no code panics between related updates of the state.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -151,31 +155,30 @@ impl LocalPlatform {
         Some(Arc::new(vault))
     }
 
-    // What replicas say of themselves.
-
-    /// Keeps what is to be known of a replica when it is frozen.
+    /// Records whether an awake replica is complete, so that this is still known when it is frozen.
     pub(crate) fn note_report(self: &Arc<Self>, name: &str, report: &Report) {
         let mut state = self.lock();
         let Some(slot) = state.slots.get_mut(name) else { return };
         let was_complete = slot.complete;
         match report.phase {
             Phase::Awake { .. } => slot.complete = report.complete,
-            // What it was when it froze it still is; of one that has ended the end is told elsewhere.
+            // A frozen replica keeps its last value, and `remove_stopped` handles stopped replicas.
             Phase::Frozen | Phase::Ended(_) => {}
         }
         let has_changed = slot.complete != was_complete;
         drop(state);
-        // Who waits may be waiting for one that is complete.
+        // Queued requests may be waiting for a complete replica.
         if has_changed {
             self.dispatch();
         }
     }
 
+    /// Removes a stopped replica from the platform, updates the statistics and notifies the keeper.
     pub(crate) fn bury(self: &Arc<Self>, name: &str, ended: &Ended) {
         let mut state = self.lock();
         let Some(slot) = state.slots.remove(name) else { return };
         state.free.remove(&slot.used);
-        // Who waits for this one hears from the dropped channel that it is gone.
+        // Dropping their senders fails the requests that were queued for this replica.
         state.queue.retain(|_, asker| asker.name.as_deref() != Some(name));
         let counted = &mut state.counted;
         match (slot.verdict, ended) {
@@ -187,7 +190,7 @@ impl LocalPlatform {
                 error!(replica = name, "replica lost: {ended}");
             }
         }
-        // By their own reports, as when this one was let die: those noted here may lag.
+        // Use the replicas' live reports, as the reaper does, because the cached flags may lag.
         let was_last = slot.complete && !state.slots.values().any(Slot::is_complete) && !state.closed;
         state.counted.complete_losses += u64::from(was_last);
         if state.slots.is_empty() && !state.closed {
@@ -203,11 +206,9 @@ impl LocalPlatform {
             );
         }
         self.changed.notify_one();
-        // There may be room for another one now.
+        // The freed slot may allow another replica to start.
         self.dispatch();
     }
-
-    // What a keeper does, and who watches.
 
     pub(crate) async fn wake(&self, name: &str) -> bool {
         let Lease::Invoked { awake_ms, .. } = self.settings.options.lease else { return true };
@@ -244,7 +245,8 @@ impl LocalPlatform {
         Census { awake, dormant, complete, ..state.counted }
     }
 
-    /// What the awake replicas answer to `GET /v1/status`. Frozen ones are left alone, and none is kept awake by it.
+    /// Queries `GET /v1/status` on all awake replicas, without waking any or extending their awake
+    /// periods.
     pub async fn statuses(&self) -> Vec<(String, Status)> {
         let awake: Vec<Replica> = {
             let state = self.lock();
@@ -264,21 +266,22 @@ impl LocalPlatform {
     }
 }
 
+/// A request that is queued for a replica.
 pub struct Asker {
-    /// The replica that it is for; none: any.
+    /// The requested replica, or `None` for any.
     pub name: Option<String>,
-    /// Dropped if there will be no turn: the replica has ended, or the cluster is ending.
+    /// Delivers the permit. It is dropped if the replica stops or the cluster shuts down.
     pub(crate) tell: oneshot::Sender<Result<Turn, Refusal>>,
 }
 
 impl Asker {
     pub fn refuse(self, refusal: Refusal) {
-        // Who has left needs no answer.
+        // The send fails only if the client has already disconnected.
         let _ = self.tell.send(Err(refusal));
     }
 }
 
-/// The right to invoke a replica, of which there are a few at a time. The next gets it when it is dropped.
+/// A permit to send one request to a replica. Dropping it passes the capacity to the next request.
 pub(crate) struct Turn {
     pub(crate) platform: Arc<LocalPlatform>,
     pub(crate) replica: Replica,

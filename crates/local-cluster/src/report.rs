@@ -1,4 +1,5 @@
-//! The line a second: who is awake, what was done, and whether all say the same.
+//! The status line that `dayfly up` prints every second: replica counts, throughput, and whether
+//! the state digests agree.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -30,14 +31,14 @@ struct Line {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 struct Roots {
-    /// How many replicas answered.
+    /// The number of replicas that reported their status.
     #[serde(skip)]
     asked: usize,
-    /// How many different roots they have.
+    /// The number of distinct state digests.
     #[serde(rename = "roots")]
     different: usize,
     incomplete: usize,
-    /// The most live entries that one of them has.
+    /// The highest number of live entries on any replica.
     entries: u64,
 }
 
@@ -51,7 +52,7 @@ impl Roots {
         }
     }
 
-    /// Whether all agree; unknown while nobody is awake.
+    /// Returns whether all state digests are equal, or `None` if no replica is awake.
     fn agree(self) -> Option<bool> {
         (self.asked > 0).then_some(self.different == 1)
     }
@@ -117,7 +118,7 @@ impl Reporter {
         Self { platform, json, began: Instant::now(), operations: 0 }
     }
 
-    /// Prints one message, as `text` or as `object`.
+    /// Prints one message: `object` in JSON mode, and `text` otherwise.
     pub fn say(&self, text: &str, object: &serde_json::Value) -> io::Result<()> {
         let mut out = io::stdout().lock();
         if self.json { writeln!(out, "{object}") } else { writeln!(out, "{text}") }?;

@@ -1,4 +1,4 @@
-//! One replica as the platform sees it.
+//! The platform's bookkeeping for one replica.
 
 use std::time::{Duration, Instant};
 
@@ -12,23 +12,26 @@ pub enum Verdict {
 
 pub struct Slot {
     pub replica: Replica,
-    /// Its region's place in the list of regions.
+    /// The index of the replica's region in the platform's settings.
     pub region: usize,
-    /// Its place in the order of use: greater is later; negative: it was never used.
+    /// The replica's rank in most-recently-used order. Higher is more recent, and negative means
+    /// never used.
     pub used: i64,
     pub under_way: usize,
     pub born: Instant,
-    /// When it is killed; none: never.
+    /// When the replica is due to be killed, or `None` for never.
     pub dies_at: Option<Instant>,
-    /// Since when it is frozen, as far as was looked; none while it is awake.
+    /// When the replica was first observed to be frozen, or `None` while it is awake.
     pub frozen_since: Option<Instant>,
-    /// Until when a keeper from outside has it awake (`POST /v1/wake`): it is not chosen for another such wake.
+    /// The end of the period reserved by `POST /v1/wake`. Until then, other wake requests prefer a
+    /// different replica.
     pub kept_until: Option<Instant>,
-    /// Whether it has loaded what was stored and been awake: before that it answers nobody.
+    /// Whether the replica has loaded the stored state and woken once, so that it can serve
+    /// requests.
     pub is_able: bool,
-    /// Whether it had the whole database when it was last awake.
+    /// Whether the replica had finished bootstrapping when it was last awake.
     pub complete: bool,
-    /// What the platform did to it. Once there is something here it is given no more requests.
+    /// Why the platform killed the replica. Once set, the replica gets no more requests.
     pub verdict: Option<Verdict>,
 }
 
@@ -53,7 +56,7 @@ impl Slot {
         matches!(self.replica.report().phase, Phase::Awake { .. })
     }
 
-    /// Whether it has the whole database, or had when it froze.
+    /// Returns whether the replica has finished bootstrapping, as of its last awake period.
     pub fn is_complete(&self) -> bool {
         let report = self.replica.report();
         match report.phase {
@@ -62,14 +65,14 @@ impl Slot {
         }
     }
 
-    /// Whether it has ended, and is about to be taken off the roster.
+    /// Returns whether the replica has stopped. Its slot is removed shortly afterwards.
     pub fn has_ended(&self) -> bool {
         matches!(self.replica.report().phase, Phase::Ended(_))
     }
 
     pub fn look(&mut self, now: Instant) {
         self.frozen_since = match self.replica.report().phase {
-            // While it loads what was stored nothing of it runs yet, but it is not idle.
+            // A replica that is still loading also reports `Frozen`, but must not count as idle.
             Phase::Frozen if self.is_able => self.frozen_since.or(Some(now)),
             Phase::Frozen | Phase::Awake { .. } | Phase::Ended(_) => None,
         };

@@ -1,4 +1,5 @@
-//! What a keeper from outside asks for: some replica, awake for so long.
+//! Handles `POST /v1/wake` for the local cluster, by choosing a replica and keeping it awake for a
+//! period.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,8 +12,8 @@ use super::dispatch::{ending, gone};
 use super::platform::{LocalPlatform, State};
 use super::slot::Slot;
 
-/// A replica that is held for a keeper: no other such wake gets it. If the keeper leaves before it is awake, this is
-/// dropped, and the replica is held for as long as it was before.
+/// Reserves a replica for one wake request, so that concurrent requests choose other replicas. If
+/// it is dropped before the replica is awake, the previous reservation is restored.
 struct Hold {
     platform: Arc<LocalPlatform>,
     replica: Replica,
@@ -31,9 +32,11 @@ impl Drop for Hold {
 }
 
 impl LocalPlatform {
-    /// Wakes the replica of this name for so long, or one that no such wake holds: the one that has been frozen
-    /// longest; else one that is awake for another reason; else a new one; and where there is no room for that, the one
-    /// that such a wake lets go first.
+    /// Keeps a replica awake for `period`.
+    ///
+    /// Without a name, it prefers an unreserved replica: the longest-frozen one, then an awake one.
+    /// If all are reserved, it starts a new replica or, at the replica limit, uses the one whose
+    /// reservation ends first.
     pub async fn wake_for(self: &Arc<Self>, name: Option<&str>, period: Duration) -> Result<Woken, Refusal> {
         let began = Instant::now();
         let stands = !matches!(self.settings.options.lease, Lease::Invoked { .. });
@@ -64,7 +67,8 @@ impl LocalPlatform {
         Hold { platform: Arc::clone(self), replica: replica.clone(), before, is_awake: false }
     }
 
-    /// Which replica is woken, and held until then; none: a new one.
+    /// Chooses a replica and reserves it until `until`. Returns `None` if a new replica should be
+    /// started.
     fn choose_to_wake(self: &Arc<Self>, name: Option<&str>, until: Instant) -> Result<Option<Hold>, Refusal> {
         let now = Instant::now();
         let mut state = self.lock();
@@ -83,7 +87,8 @@ impl LocalPlatform {
                 }
                 state.slots.values_mut().for_each(|slot| slot.look(now));
                 let has_room = state.slots.len() + state.starting.iter().sum::<usize>() < self.settings.replicas_max;
-                // Held ones last, by when they are let go; of the others the longest frozen first.
+                // Rank unreserved replicas first, longest-frozen first, then reserved ones by
+                // reservation end.
                 let rank = |slot: &&mut Slot| {
                     let held = slot.kept_until.filter(|until| *until > now);
                     (held, slot.frozen_since.is_none(), slot.frozen_since)

@@ -1,4 +1,4 @@
-//! The body of an answer: all at once, or as it comes.
+//! HTTP response bodies, and the conversion of the component's responses to hyper's.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -10,14 +10,14 @@ use hyper::body::{Bytes, Frame, SizeHint};
 use hyper::http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use tokio::sync::mpsc;
 
-/// The most bytes that a request's body may have, as wit/api.wit says.
+/// The maximum size of a request body, as specified in `wit/api.wit`.
 pub const BODY_BYTES_MAX: usize = 2 << 20;
 
-/// The body of an answer.
+/// The body of an HTTP response: either buffered or an event stream.
 pub enum Body {
-    /// It is there.
+    /// A body that is completely in memory.
     Whole(Full<Bytes>),
-    /// Events, until nobody sends any more.
+    /// A stream of server-sent events, which ends when the sender is dropped.
     Events(mpsc::Receiver<Bytes>),
 }
 
@@ -79,10 +79,11 @@ impl hyper::body::Body for Body {
 
 pub(super) fn response_of(answer: contract::Response) -> Response<Body> {
     let mut response = Response::new(Body::from(answer.body));
-    // A status outside of HTTP would be a bug of the component; the client is told that, not nothing.
+    // An invalid status code would be a bug in the component. Send 500 instead of dropping the
+    // response.
     *response.status_mut() = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     for (name, value) in answer.headers {
-        // Those of every answer are not read anew each time.
+        // Use static names for the common headers, to avoid parsing them for every response.
         let name = match name.as_str() {
             "content-type" => Ok(header::CONTENT_TYPE),
             "dayfly-context" => Ok(HeaderName::from_static("dayfly-context")),

@@ -1,7 +1,7 @@
 //! The memory budget for request bodies and responses that are buffered for clients.
 //!
-//! Small ones are free, since the number of connections bounds them. A charge succeeds while any of
-//! the budget is left, so a response that is larger than the whole budget can still be read.
+//! Small bodies are not charged, since the connection limit already bounds them. A charge succeeds
+//! while any budget is left, so a response that is larger than the whole budget can still be sent.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,17 +18,17 @@ pub const FREE_BYTES: usize = 16 * 1024;
 pub struct Budget {
     limit: usize,
     used: AtomicUsize,
-    /// The watched responses that are charged, by their address.
+    /// The watch responses that are currently charged, keyed by their memory address.
     shared: Mutex<HashMap<usize, Weak<SharedResponse>>>,
 }
 
-/// A part of the budget, which is returned when this is dropped.
+/// A reservation of buffer memory, which is returned to the budget on drop.
 pub struct Charge {
     budget: Arc<Budget>,
     bytes: usize,
 }
 
-/// A response that many watchers get. It is charged once, while any of them holds it.
+/// A response shared by many watchers. It is charged once, for as long as any of them holds it.
 pub struct SharedResponse {
     response: Arc<Response>,
     charge: Charge,
@@ -46,12 +46,12 @@ impl Budget {
         Arc::new(Self { limit, used: AtomicUsize::new(0), shared: Mutex::default() })
     }
 
-    /// Fails if nothing is left.
+    /// Fails if the budget is exhausted.
     pub fn check(&self) -> Result<(), Refusal> {
         if self.used.load(Ordering::Relaxed) < self.limit { Ok(()) } else { Err(Refusal::BuffersFull) }
     }
 
-    /// Charges these bytes even if nothing is left.
+    /// Charges `bytes` unconditionally, even if the budget is exhausted.
     pub fn charge(self: &Arc<Self>, bytes: usize) -> Charge {
         self.used.fetch_add(bytes, Ordering::Relaxed);
         Charge { budget: Arc::clone(self), bytes }
@@ -65,7 +65,7 @@ impl Budget {
         Bytes::from_owner(ChargedBody { _charge: self.charge(body.len()), body })
     }
 
-    /// The body of a watched response, without a copy.
+    /// Returns the body of a watch response without copying it, charging it once for all watchers.
     pub fn share(self: &Arc<Self>, response: &Arc<Response>) -> Result<Bytes, Refusal> {
         let mut all = self.lock();
         let shared = match all.get(&address(response)).and_then(Weak::upgrade) {
@@ -91,7 +91,7 @@ fn address(response: &Arc<Response>) -> usize {
 }
 
 impl Charge {
-    /// Raises the charge to this size. Fails if nothing is left of the budget.
+    /// Raises the charge to `bytes`. Fails if the budget is exhausted.
     pub fn grow_to(&mut self, bytes: usize) -> Result<(), Refusal> {
         if bytes > self.bytes.max(FREE_BYTES) {
             self.budget.check()?;

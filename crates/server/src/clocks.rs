@@ -1,4 +1,4 @@
-//! Whose clocks are off, for the logs. The same polling also feeds `fullness`.
+//! Polls the replicas' status, and logs warnings about clock skew and nearly full memory limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,14 +11,15 @@ use crate::metrics::{ClockOff, Status};
 
 const LOOK: Duration = Duration::from_secs(10);
 
-/// Tells the logs whose clock is off, once, and again when that is over. `ask` gives what those replicas of this process
-/// say that are awake; they share its clock.
+/// Logs when a peer's clock becomes skewed and when it recovers. Runs forever.
+///
+/// `query` returns the status of this process's awake replicas, which all share one clock.
 pub async fn follow(ask: impl AsyncFn() -> Vec<Status>) {
     let (mut told, mut fullness) = (BTreeSet::new(), Fullness::default());
     loop {
         sleep(LOOK).await;
         let statuses = ask().await;
-        // While all are frozen nobody knows.
+        // Without an awake replica there is no new information, so keep the previous state.
         if !statuses.is_empty() {
             let usages: Vec<_> = statuses.iter().filter_map(|status| status.usage).collect();
             fullness.note(&usages).iter().for_each(|warning| warn!("{warning}"));
@@ -28,7 +29,7 @@ pub async fn follow(ask: impl AsyncFn() -> Vec<Status>) {
     }
 }
 
-/// Takes in whose clocks are off now. Gives what has changed, for people.
+/// Updates the set of peers with skewed clocks, and returns a log message for each change.
 fn note(told: &mut BTreeSet<String>, off: impl Iterator<Item = ClockOff>) -> Vec<String> {
     let off: BTreeMap<String, i64> = off.map(|clock| (clock.name, clock.ahead_ms)).collect();
     let begun = off.iter().filter(|(name, _)| !told.contains(*name)).map(|(name, ahead_ms)| {
@@ -54,7 +55,7 @@ mod tests {
             note(&mut told, off.iter().map(|&(name, ahead_ms)| ClockOff { name: name.into(), ahead_ms }))
         };
         let late = "the clock of a is 10.1 s behind this machine's clock";
-        // Two replicas of this process may have seen the same one.
+        // Two local replicas may report the same peer, which must be logged only once.
         assert_eq!(note(&[("a", -10_100), ("a", -10_100)]), [late]);
         assert_eq!(note(&[("a", -9_000), ("b", 3_000)]), ["the clock of b is 3.0 s ahead of this machine's clock"]);
         assert_eq!(note(&[("b", 3_000)]), ["the clock of a is back in sync, or a is gone"]);

@@ -1,4 +1,4 @@
-//! The sockets: how many there are, how large their headers, how slow their peers may be.
+//! Accepts HTTP connections, and enforces limits on their number, header size and idle time.
 
 use std::convert::Infallible;
 use std::io;
@@ -23,33 +23,33 @@ use super::budget::Budget;
 use super::socket::Socket;
 use super::{House, Refusal, Sender, Server, files};
 
-/// The most bytes that a request's head may have: a key of 1 KiB takes 3 KiB in a path, and a context token up to 16
-/// writers.
+/// The maximum size of a request head. A 1 KiB key can take 3 KiB when percent-encoded, and a
+/// session token can list 16 writers.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
-/// The most bytes that a connection reads ahead, or queues for writing beyond one body.
+/// The maximum size of a connection's read buffer, and of its write queue beyond one body.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
-/// The most headers.
+/// The maximum number of headers in a request.
 const HEADERS_MAX: usize = 64;
-/// How long a client may take to send a request's head; also how long a connection may stand idle.
+/// The timeout for reading a request head, which is also the idle timeout of a connection.
 const HEAD_MAX: Duration = Duration::from_secs(15);
-/// How long requests under way have to end once the cluster is to end.
+/// How long in-flight requests may take to finish during a shutdown.
 const GRACE: Duration = Duration::from_secs(3);
-/// After an error of accepting (too many open files, say), so long until the next attempt.
+/// The delay before retrying after `accept` fails, for example with too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// How many clients there may be.
+/// The server's limits on concurrent clients and their buffers.
 #[derive(Clone, Copy, Debug)]
 pub struct Connections {
-    /// Those that are served; more wait in the system's queue until one closes.
+    /// The maximum number of active connections. Further ones wait in the listen backlog.
     pub served: usize,
-    /// Those that wait for a change, and for whom nothing is to be done meanwhile.
+    /// The maximum number of long polls and event streams, in addition to `served`.
     pub waiting: usize,
-    /// The memory for their large bodies and responses.
+    /// The total memory for large request bodies and responses, in bytes.
     pub buffer_bytes: usize,
 }
 
 impl Connections {
-    /// As the settings say.
+    /// Reads the limits from the settings.
     pub fn of(values: &Values) -> Self {
         Self {
             served: values.number(&CONNECTIONS) as usize,
@@ -59,7 +59,8 @@ impl Connections {
     }
 }
 
-/// The place of a connection among those that may be open. While its client waits for a change it takes one among those that wait.
+/// One connection's share of the server's limits. While its client waits for a change, the
+/// connection holds a watch permit instead of a connection permit.
 pub struct Seat {
     room: Arc<Semaphore>,
     place: Mutex<Option<OwnedSemaphorePermit>>,
@@ -68,14 +69,15 @@ pub struct Seat {
     pub(super) budget: Arc<Budget>,
 }
 
-/// The place of a client that waits. Dropped, it leaves that, and has its connection count again.
+/// A permit for a long poll or event stream. Dropping it makes the connection count as active
+/// again.
 pub struct Waiting {
     seat: Arc<Seat>,
     _place: OwnedSemaphorePermit,
 }
 
 impl Seat {
-    /// Has the client wait for a change.
+    /// Exchanges the connection permit for a watch permit. Fails if the watch limit is reached.
     pub fn wait(self: &Arc<Self>) -> Result<Waiting, Refusal> {
         let place = Arc::clone(&self.waiting).try_acquire_owned().map_err(|_| Refusal::TooManyWait)?;
         self.set(None);
@@ -86,27 +88,28 @@ impl Seat {
         *self.place.lock().unwrap_or_else(PoisonError::into_inner) = place;
     }
 
-    /// Whether the server is ending.
+    /// Returns whether the server is shutting down.
     pub fn is_over(&self) -> bool {
         *self.over.borrow()
     }
 
-    /// Waits until the server is ending.
+    /// Waits until the server starts shutting down.
     pub async fn over(&self) {
-        // An error means that whoever would say so is gone.
+        // A dropped sender also counts as a shutdown.
         let _ = self.over.clone().wait_for(|over| *over).await;
     }
 }
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        // Where all places are taken it goes on without one: it is open anyway, and no more are accepted before others close.
+        // If no connection permit is free, continue without one. The connection is already open,
+        // and no new ones are accepted until others close.
         self.seat.set(Arc::clone(&self.seat.room).try_acquire_owned().ok());
     }
 }
 
-/// Serves connections until `over` becomes true. It then stops accepting new ones, and waits for
-/// open connections until a grace period has passed.
+/// Serves connections until `shutdown` becomes true. It then stops accepting new ones, and waits
+/// for open connections until a grace period has passed.
 pub async fn serve<H: House>(
     listener: TcpListener,
     server: Server<H>,
@@ -122,7 +125,7 @@ pub async fn serve<H: House>(
     loop {
         let accepted = tokio::select! {
             accepted = accept(&listener, &room) => accepted,
-            // An error means that whoever would say so is gone: it is over too.
+            // A dropped sender also counts as a shutdown.
             _ = over.wait_for(|over| *over) => break,
         };
         match accepted {
@@ -138,7 +141,7 @@ pub async fn serve<H: House>(
     }
     drop(listener);
     let all_end = async { while connections.join_next().await.is_some() {} };
-    // Those that have not ended are cut off.
+    // Connections still open after the grace period are aborted when the set is dropped.
     let _ = tokio::time::timeout(GRACE, all_end).await;
 }
 
@@ -161,11 +164,12 @@ async fn serve_one<H: House>(socket: Socket, server: &Server<H>, seat: Arc<Seat>
         .max_header_size(HEAD_BYTES_MAX)
         .max_headers(HEADERS_MAX)
         .max_buf_size(BUFFER_BYTES_MAX)
-        // Otherwise each connection would copy a large body, and keep the buffer.
+        // Without vectored writes, each connection would copy large bodies into its buffer and keep
+        // that memory.
         .writev(true)
         .serve_connection(TokioIo::new(socket), service_fn(answer));
     let mut connection = pin!(connection);
-    // How a connection ended is its peer's affair: it has been answered, or is gone.
+    // Connection errors are ignored: the client has either received its response or disconnected.
     tokio::select! {
         _ = connection.as_mut() => return,
         () = seat.over() => connection.as_mut().graceful_shutdown(),

@@ -1,6 +1,7 @@
-//! Each connection is an open file, and systems let a process have some 1,024 of them unless it asks for more.
+//! Raises the open file limit. Each connection needs a file descriptor, and the default soft limit
+//! is often 1,024.
 
-/// Asks for as many as the system permits this process.
+/// Raises the soft limit on open files to the hard limit.
 #[cfg(unix)]
 pub fn permit_all() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -9,7 +10,7 @@ pub fn permit_all() {
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
 }
 
-/// Other systems have no such limit.
+/// Does nothing, since only Unix systems have this limit.
 #[cfg(not(unix))]
 pub fn permit_all() {}
 

@@ -1,19 +1,19 @@
-//! Warnings for the log when a replica's memory limits come near.
+//! Produces log warnings when a replica approaches one of its memory limits.
 
 use std::collections::BTreeSet;
 
 use crate::metrics::Usage;
 
 const WARN_PERCENT: u64 = 80;
-/// Below this a warning ends, so that a store near the mark does not repeat it.
+/// Usage must fall below this percentage before a warning can repeat, which prevents flapping.
 const CLEAR_PERCENT: u64 = 70;
 
-/// The limits that have been warned about, by their settings.
+/// The memory limits with an active warning, identified by their flag names.
 #[derive(Default)]
 pub struct Fullness(BTreeSet<&'static str>);
 
 impl Fullness {
-    /// Takes the usage of this process's replicas, and returns the new warnings.
+    /// Checks the memory usage of this process's replicas, and returns any new warnings.
     pub fn note(&mut self, usages: &[Usage]) -> Vec<String> {
         type Measure = fn(&Usage) -> (u64, u64);
         let limits: [(&str, &str, Measure); 2] = [

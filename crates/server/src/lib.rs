@@ -1,7 +1,8 @@
 //! The HTTP server of `dayfly node` and `dayfly up`.
 //!
 //! [`Server`] routes requests to a [`House`], which owns the replicas. [`connection`] accepts
-//! sockets within limits. [`metrics`], [`life`] and [`clocks`] report on the replicas.
+//! connections and enforces their limits. [`metrics`], [`life`] and [`clocks`] monitor the
+//! replicas.
 
 mod body;
 mod budget;

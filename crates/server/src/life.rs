@@ -1,4 +1,4 @@
-//! What happens in a replica's life, for the logs and for those who ask whether all is well.
+//! Logs the lifecycle events of replicas, and derives readiness from their reports.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
@@ -8,19 +8,19 @@ use tracing::{error, info, warn};
 
 use crate::Readiness;
 
-/// Of what could not be read, so much is told one by one.
+/// The maximum number of unreadable files that are logged individually.
 const UNREAD_TOLD: usize = 10;
 
-/// What the logs say of storing. The replicas of a process come and go, and mostly share a disk: what is wrong with it is
-/// told once for all of them.
+/// Deduplicates storage errors across the process. Its replicas usually share a disk, so each
+/// problem is logged once instead of once per replica.
 static STORING: Mutex<Storing> = Mutex::new(Storing::new());
 
 struct Storing {
-    /// Why the last one that was told of failed; none if storing goes well since.
+    /// The cause of the last logged save failure, or `None` if saving has recovered since.
     told: Option<String>,
-    /// The replicas that are awake and failed the last time.
+    /// The awake replicas whose last save failed.
     failing: BTreeSet<String>,
-    /// What was told of files that could not be taken in.
+    /// The errors about unreadable files that were already logged.
     unread: BTreeSet<String>,
 }
 
@@ -29,34 +29,35 @@ impl Storing {
         Self { told: None, failing: BTreeSet::new(), unread: BTreeSet::new() }
     }
 
-    /// Takes in what a replica could not read. Gives what of it is to be told: each one that starts finds it again.
+    /// Returns the load errors that have not been logged yet. Every new replica encounters the same
+    /// unreadable files.
     fn note_unread<'a>(&mut self, unread: &'a [VaultError]) -> Vec<&'a VaultError> {
         unread.iter().filter(|error| self.unread.insert(error.0.clone())).collect()
     }
 
-    /// Takes in what became of a replica's attempt. Whether that is to be told.
+    /// Records the outcome of a replica's save, and returns whether it should be logged.
     fn note(&mut self, replica: &str, outcome: &Result<(), VaultError>) -> bool {
         let Err(error) = outcome else {
             self.failing.remove(replica);
             return self.failing.is_empty() && self.told.take().is_some();
         };
         self.failing.insert(replica.to_owned());
-        // Before it stands the path, and each replica has a folder of its own.
+        // Compare only the cause, because the path before it differs for each replica.
         let reason = error.0.rsplit(": ").next().unwrap_or_default();
         self.told.replace(reason.to_owned()).is_none_or(|told| told != reason)
     }
 }
 
-/// Why requests had better go elsewhere, if none of these replicas could store its state the last time that it tried.
+/// Returns a not-ready status if the last save failed on every awake replica that has tried one.
 pub fn unstored(reports: &[Report]) -> Option<Readiness> {
     let mut outcomes = reports.iter().filter(|report| is_awake(report)).filter_map(|report| report.stored.as_ref());
     let reason = outcomes.next()?.as_ref().err()?;
-    // Where one stores, there is what all have.
+    // One successful save is enough, since every replica holds the whole database.
     let code = outcomes.all(Result::is_err).then_some("not_stored")?;
     Some(Readiness::NotReady { code, message: format!("writes cannot be saved: {}", reason.0) })
 }
 
-/// The same, if the broker takes no messages from any of them that has a link to it.
+/// Returns a not-ready status if the broker blocks publishing for every connected replica.
 pub fn blocked(reports: &[Report]) -> Option<Readiness> {
     let mut linked = reports.iter().filter(|report| report.connected);
     let reason = linked.next()?.blocked.as_ref()?;
@@ -64,7 +65,8 @@ pub fn blocked(reports: &[Report]) -> Option<Readiness> {
     Some(Readiness::NotReady { code, message: format!("the broker is not accepting messages: {reason}") })
 }
 
-/// Why there is no link, as the end of a sentence.
+/// Formats the reason for a missing broker connection as a `: reason` suffix, or returns an empty
+/// string.
 pub fn reason(report: &Report) -> String {
     report.unlinked.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default()
 }
@@ -73,11 +75,11 @@ fn is_awake(report: &Report) -> bool {
     matches!(report.phase, Phase::Awake { .. })
 }
 
-/// Follows a replica until it ends, telling the logs and whoever hears each of its reports.
+/// Logs a replica's lifecycle events until it stops, and passes each report to `on_report`.
 pub async fn follow(replica: Replica, mut hear: impl FnMut(&Report)) {
     let name = replica.name().to_owned();
     let mut reports = replica.news();
-    // Else it would keep alive what it watches.
+    // Holding the handle would keep the replica alive.
     drop(replica);
     let mut last = Report { connected: true, ..Report::default() };
     loop {
@@ -97,7 +99,7 @@ pub async fn follow(replica: Replica, mut hear: impl FnMut(&Report)) {
 fn tell(replica: &str, last: &Report, now: &Report) {
     tell_stored(replica, last, now);
     match &now.phase {
-        // Whoever had it leave says so.
+        // The caller that requested the graceful shutdown logs it.
         Phase::Ended(Ended::Left) => return,
         Phase::Ended(ended) => {
             info!(replica, "stopped: {ended}");
@@ -107,7 +109,8 @@ fn tell(replica: &str, last: &Report, now: &Report) {
         Phase::Awake { .. } | Phase::Frozen => {}
     }
     if now.freeze_gaps > last.freeze_gaps {
-        // The longest is this one, if it became longer.
+        // Only the maximum is reported, so the pause's length is known only if it set a new
+        // maximum.
         if now.freeze_gap_ms_max > last.freeze_gap_ms_max {
             info!(replica, "the process was paused for {:.1} s", now.freeze_gap_ms_max as f64 / 1_000.0);
         } else {
@@ -122,7 +125,7 @@ fn tell(replica: &str, last: &Report, now: &Report) {
             bytes >> 10
         );
     }
-    // A frozen replica has no link and serves nobody, which is no news.
+    // A frozen replica is expected to be disconnected, so only log connection changes while awake.
     if is_awake(now) {
         if last.connected && !now.connected {
             warn!(replica, "lost the connection to the broker; reconnecting{}", reason(now));
@@ -144,7 +147,7 @@ fn tell(replica: &str, last: &Report, now: &Report) {
     }
 }
 
-/// Each thing once, and again when it changes or ends.
+/// Logs load and save errors once, and again when their cause changes or saving recovers.
 fn tell_stored(replica: &str, last: &Report, now: &Report) {
     let mut storing = STORING.lock().unwrap_or_else(PoisonError::into_inner);
     if now.unread != last.unread {
@@ -165,7 +168,7 @@ fn tell_stored(replica: &str, last: &Report, now: &Report) {
         None => {}
     }
     if !is_awake(now) {
-        // It does not try again before it is woken.
+        // A frozen replica does not retry, so it must not hold back the recovery message.
         storing.failing.remove(replica);
     }
 }
@@ -182,7 +185,7 @@ mod tests {
         assert!(storing.note("a", &failed("d/a", "No space left on device")));
         assert!(!storing.note("b", &failed("d/b", "No space left on device")));
         assert!(storing.note("b", &failed("d/b", "Read-only file system")));
-        // One is not all.
+        // Recovery is logged only once every failing replica has saved successfully.
         assert!(!storing.note("b", &Ok(())));
         assert!(storing.note("a", &Ok(())));
         assert!(!storing.note("a", &Ok(())));

@@ -1,43 +1,44 @@
-//! What the host answers in place of a replica, in the form of the API's errors (docs/reference/http-api.md).
+//! Errors that the server itself returns instead of a replica's response, in the API's error format
+//! (`docs/reference/http-api.md`).
 
 use hyper::http::{Response, StatusCode, header};
 
 use super::Body;
 
-/// An error of the host.
+/// An error that the HTTP server reports to a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// No replica took the request: nothing was applied, and it may be sent again.
+    /// No replica accepted the request. Nothing was applied, so a retry is safe.
     NoReplica(String),
-    /// As many clients wait for changes as may.
+    /// The limit on long polls and event streams is reached.
     TooManyWait,
     /// The budget for buffered bodies and responses is used up.
     BuffersFull,
-    /// The replica ended while it answered.
+    /// The replica stopped while handling the request, so a write may or may not have been applied.
     InDoubt,
-    /// The body is larger than the host takes.
+    /// The request body exceeds the size limit.
     BodyTooLarge,
-    /// The body did not come within its time.
+    /// Reading the request body timed out.
     BodyTooSlow,
-    /// The body broke off.
+    /// The request body was truncated.
     BodyBroken,
-    /// The path is none of the host's.
+    /// No route matches the path.
     NoSuchPath,
-    /// The path is one of the host's own, which are only read.
+    /// The path accepts only GET and HEAD.
     OnlyGet,
-    /// To `/v1/wake`, which is only posted to.
+    /// The path, `/v1/wake`, accepts only POST.
     OnlyPost,
-    /// A page of this origin may not ask.
+    /// The request's `Origin` is not allowed.
     ForeignOrigin(String),
-    /// This machine is asked by this name, which it does not go by.
+    /// The request's `Host` is not a known name of this server.
     ForeignHost(String),
-    /// To `/v1/wake`: the body does not say for how long.
+    /// The body of a wake request has no valid duration.
     BadWake,
-    /// To `/readyz`: requests had better go elsewhere.
+    /// The `/readyz` check failed.
     NotReady {
-        /// A word for programs.
+        /// A machine-readable error code.
         code: &'static str,
-        /// A sentence for people.
+        /// A human-readable explanation.
         message: String,
     },
 }
@@ -122,7 +123,7 @@ impl Refusal {
         }
     }
 
-    /// The answer.
+    /// Converts the error to an HTTP response with a JSON body.
     pub fn into_response(self) -> Response<Body> {
         let (status, code, message) = self.parts();
         let body = dayfly_host::http::error_body(code, &message).to_string();
@@ -138,7 +139,8 @@ impl Refusal {
                 headers.insert(header::RETRY_AFTER, header::HeaderValue::from_static("1"));
                 headers.insert(header::CONNECTION, header::HeaderValue::from_static("close"));
             }
-            // What may have been applied is not to be repeated unseen.
+            // No `Retry-After`: a retry would fail again or, for `InDoubt`, might apply a write
+            // twice.
             Self::InDoubt | Self::NoSuchPath | Self::BadWake | Self::ForeignOrigin(_) | Self::ForeignHost(_) => {}
             Self::OnlyGet => {
                 headers.insert(header::ALLOW, header::HeaderValue::from_static("GET, HEAD"));
@@ -149,7 +151,7 @@ impl Refusal {
             Self::NotReady { .. } => {
                 headers.insert(header::RETRY_AFTER, header::HeaderValue::from_static("1"));
             }
-            // The rest of the body is not waited for.
+            // Close the connection instead of reading the rest of the body.
             Self::BodyTooLarge | Self::BodyTooSlow | Self::BodyBroken => {
                 headers.insert(header::CONNECTION, header::HeaderValue::from_static("close"));
             }

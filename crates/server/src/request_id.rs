@@ -1,4 +1,4 @@
-//! What a request is called in logs and answers.
+//! Request ids, which correlate log lines with responses.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,22 +6,22 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use dayfly_engine::{Chance, SystemWorld, World};
 use hyper::http::{HeaderMap, HeaderName, HeaderValue};
 
-/// The header that names a request, both ways.
+/// The header that carries the request id, in both requests and responses.
 pub static HEADER: HeaderName = HeaderName::from_static("x-request-id");
 
-/// A longer name is not taken over: it would fill the logs.
+/// The maximum length of a client-supplied id, which keeps log lines short.
 const CHARS_MAX: usize = 64;
 
-/// The name that the client gave the request, if it is short and can be printed; else a new one.
+/// Returns the client's request id if it is short and printable, and otherwise generates one.
 pub fn of(headers: &HeaderMap) -> HeaderValue {
     let fits = |value: &&HeaderValue| {
         (1..=CHARS_MAX).contains(&value.len()) && value.as_bytes().iter().all(u8::is_ascii_graphic)
     };
     headers.get(&HEADER).filter(fits).cloned().unwrap_or_else(|| {
-        // The system is asked for randomness once: each time would cost a call of it for every request.
+        // Seed from the OS only once, to avoid a system call per request.
         static SEED: LazyLock<AtomicU64> = LazyLock::new(|| AtomicU64::new(SystemWorld.random_u64()));
         let name = format!("{:016x}", Chance::new(SEED.fetch_add(1, Ordering::Relaxed)).next_u64());
-        HeaderValue::try_from(name).expect("hexadecimal digits can stand in a header")
+        HeaderValue::try_from(name).expect("hex digits are a valid header value")
     })
 }
 
@@ -33,7 +33,7 @@ mod tests {
     fn only_short_and_printable_names_are_taken_over() {
         let named = |value: &str| {
             let mut headers = HeaderMap::new();
-            headers.insert(&HEADER, HeaderValue::from_str(value).expect("it can stand in a header"));
+            headers.insert(&HEADER, HeaderValue::from_str(value).expect("the header value is valid"));
             of(&headers)
         };
         assert_eq!(named("abc-1"), "abc-1");

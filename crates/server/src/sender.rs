@@ -1,6 +1,7 @@
-//! Sends answers on a second thread while the first is busy with requests.
+//! Writes responses to their sockets on a second thread while the first thread handles requests.
 //!
-//! Sending is a quarter of the work of a request. Handing over each answer would cost as much, so they are handed over in batches.
+//! The socket write is a quarter of a request's cost. Waking another thread for each response would
+//! cost as much, so responses are passed over in batches.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -14,12 +15,12 @@ use tokio::io::AsyncWrite;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::mpsc;
 
-/// Fewer answers are sent sooner than a thread is woken.
+/// Smaller batches are written directly, which is faster than waking the sender thread.
 const BATCH_MIN: usize = 8;
 
 type Batch = Vec<Arc<Outgoing>>;
 
-/// Clones are the same sender. It ends with the last of them.
+/// A cloneable handle to the sender thread, which exits when the last handle is dropped.
 #[derive(Clone)]
 pub struct Sender {
     queue: mpsc::UnboundedSender<Arc<Outgoing>>,
@@ -27,13 +28,17 @@ pub struct Sender {
 }
 
 impl Sender {
-    /// `takes_writes`: not if they wait for the broker. Their answers come when the first thread has little else to do, and would only be late.
+    /// Starts the sender thread.
+    ///
+    /// `takes_writes` should be false if writes wait for the broker. Their responses become ready
+    /// when the main thread is mostly idle, so batching them would only add latency.
     pub fn start(takes_writes: bool) -> io::Result<Self> {
         let send = |batch: Batch| batch.iter().for_each(|outgoing| outgoing.send());
         let (to_thread, batches) = sync_channel(1);
         std::thread::Builder::new().name("sender".to_owned()).spawn(move || batches.into_iter().for_each(send))?;
         let (queue, mut queued) = mpsc::unbounded_channel();
-        // This task runs after those that were ready when the first answer came, so it finds their answers too.
+        // This task is scheduled after all tasks that were ready when the first response was
+        // queued, so it collects their responses too.
         tokio::spawn(async move {
             let mut batch = Batch::new();
             while queued.recv_many(&mut batch, usize::MAX).await > 0 {
@@ -51,18 +56,19 @@ impl Sender {
     }
 }
 
-/// The writing half of a socket, which its connection shares with the sender.
+/// The write half of a socket, shared between its connection task and the sender thread.
 pub struct Outgoing {
     state: Mutex<State>,
-    /// The socket did not take all from the sender, so the connection has to send the rest. Outside of the lock, which the sender
-    /// holds while it sends.
+    /// Set when the sender could not write everything, so the connection must write the rest. It is
+    /// outside the mutex because the sender holds that while writing.
     is_stuck: AtomicBool,
     answers_write: AtomicBool,
 }
 
 struct State {
     half: OwnedWriteHalf,
-    /// Goes out before anything else. At most one write waits here, which bounds the memory of a client that does not read.
+    /// Bytes to write before any others. At most one write is buffered, which bounds the memory
+    /// used by a client that does not read.
     unsent: Vec<u8>,
     connection: Waker,
 }
@@ -73,12 +79,12 @@ impl Outgoing {
         Self { state: Mutex::new(state), is_stuck: AtomicBool::new(false), answers_write: AtomicBool::new(false) }
     }
 
-    /// Tells what the next answer is for.
+    /// Records whether the next response belongs to a write request.
     pub fn note_request(&self, method: &Method) {
         self.answers_write.store(!method.is_safe(), Ordering::Relaxed);
     }
 
-    /// Leaves the bytes to the sender, or without one writes them.
+    /// Queues `bytes` for the sender, or writes them directly if no sender takes them.
     pub fn poll_write(
         self: &Arc<Self>,
         cx: &mut Context<'_>,
@@ -95,7 +101,7 @@ impl Outgoing {
         Poll::Ready(Ok(bytes.len()))
     }
 
-    /// Writes without the sender.
+    /// Writes directly to the socket, after any buffered bytes.
     pub fn poll_write_vectored(&self, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
         Pin::new(&mut ready!(self.poll_emptied(cx))?.half).poll_write_vectored(cx, slices)
     }
@@ -112,7 +118,7 @@ impl Outgoing {
         Pin::new(&mut ready!(self.poll_emptied(cx))?.half).poll_shutdown(cx)
     }
 
-    /// Sends what the sender has not, without waiting for it.
+    /// Writes any bytes that the sender has not written yet, and returns the locked state.
     fn poll_emptied(&self, cx: &mut Context<'_>) -> Poll<io::Result<MutexGuard<'_, State>>> {
         let mut guard = self.lock();
         let State { half, unsent, .. } = &mut *guard;
@@ -126,7 +132,8 @@ impl Outgoing {
         Poll::Ready(Ok(guard))
     }
 
-    /// The sender's one attempt. After an error the connection tries again, and learns of it that way.
+    /// Makes one non-blocking write attempt. On failure the connection task is woken to retry, and
+    /// sees any error itself.
     fn send(&self) {
         let State { half, unsent, connection } = &mut *self.lock();
         if unsent.is_empty() {

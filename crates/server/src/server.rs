@@ -1,4 +1,5 @@
-//! The HTTP server: which path goes to whom.
+//! Routes HTTP requests to replicas, health checks, metrics and the web console, after checking
+//! their origin and access token.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -22,60 +23,61 @@ use super::refusal::Refusal;
 use super::wake::{self, Woken};
 use super::{Body, page, request_id, strangers, waiting};
 
-/// How long a client may take to send a body.
+/// The timeout for reading a request body.
 const BODY_MAX: Duration = Duration::from_secs(30);
-/// Of a path, so many characters are logged.
+/// The maximum number of characters of a path that are logged.
 const LOGGED_PATH_CHARS: usize = 200;
-/// The type of what `/metrics` gives: version 0.0.4 of Prometheus' text format.
+/// The content type of `/metrics`: version 0.0.4 of the Prometheus text format.
 const METRICS_TYPE: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
 
-/// Whoever has replicas to answer requests.
+/// The source of replicas behind the HTTP server: a single node or a local cluster.
 pub trait House: Clone + Send + Sync + 'static {
-    /// Has the replica of this name answer, or any.
+    /// Sends a request to the named replica, or to any replica if `name` is `None`.
     fn invoke(
         &self,
         name: Option<&str>,
         request: contract::Request,
     ) -> impl Future<Output = Result<contract::Response, Refusal>> + Send;
 
-    /// Has the replica of this name, or any, answer a read whenever the answer changes.
+    /// Starts a watch, which yields a new response whenever the result of the read changes.
     fn watch(
         &self,
         name: Option<&str>,
         request: contract::Request,
     ) -> impl Future<Output = Result<Watched, Refusal>> + Send;
 
-    /// Wakes the replica of this name, or one that no other keeper's wake keeps awake, for so long; or starts one.
+    /// Keeps the named replica awake for `period`. Without a name, it chooses a replica that no
+    /// other wake request holds, or starts one.
     fn wake(&self, name: Option<&str>, period: Duration) -> impl Future<Output = Result<Woken, Refusal>> + Send;
 
-    /// Whether a replica lives.
+    /// Returns whether any replica is alive, for `/healthz`.
     fn lives(&self) -> bool;
 
-    /// Whether what is asked is answered from a whole database that is linked to the others.
+    /// Returns whether a complete, connected replica can serve requests, for `/readyz`.
     fn readiness(&self) -> Readiness;
 
-    /// What `/metrics` tells.
+    /// Renders the body of `/metrics`.
     fn metrics(&self) -> impl Future<Output = String> + Send;
 
-    /// Counts an answer, whoever gave it, by its status.
+    /// Counts a response by its status, whether it came from a replica or from the server.
     fn count(&self, status: u16);
 }
 
-/// Whether requests may be sent here.
+/// The result of the readiness check at `/readyz`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Readiness {
-    /// They may.
+    /// The server can handle requests.
     Ready,
-    /// They had better go elsewhere, for this reason.
+    /// Requests should be routed to another server.
     NotReady {
-        /// A word for programs.
+        /// A machine-readable error code.
         code: &'static str,
-        /// A sentence for people.
+        /// A human-readable explanation.
         message: String,
     },
 }
 
-/// The server of a house.
+/// The HTTP request handler for a backend of replicas.
 #[derive(Clone, Debug)]
 pub struct Server<H> {
     house: H,
@@ -84,12 +86,12 @@ pub struct Server<H> {
 }
 
 impl<H: House> Server<H> {
-    /// A server that keeps these strangers out, and with a gate all who have no token.
+    /// Creates a server with an origin policy. If a `gate` is set, requests need an access token.
     pub fn new(house: H, strangers: Strangers, gate: Option<Gate>) -> Self {
         Self { house, strangers: Arc::new(strangers), gate: gate.map(Arc::new) }
     }
 
-    /// Answers one request.
+    /// Handles one request and returns its response.
     pub async fn answer(&self, request: Request<Incoming>, seat: &Arc<Seat>) -> Response<Body> {
         let began = Instant::now();
         let (parts, body) = request.into_parts();
@@ -175,7 +177,8 @@ async fn route<H: House>(
     };
     drop(charge);
     let respond = |mut answer: contract::Response| {
-        // A write has been applied by now, so its response is sent whatever it takes.
+        // Only reads can be rejected here. A write has already been applied, so its response is
+        // sent even if the buffer budget is exhausted.
         if only_reads && answer.body.len() > FREE_BYTES {
             seat.budget.check()?;
         }
@@ -185,8 +188,10 @@ async fn route<H: House>(
     answer.and_then(respond).unwrap_or_else(Refusal::into_response)
 }
 
-/// Has the gate check a request, and gives when its token expires. The request goes on without its token, so that watches of the same
-/// key are shared.
+/// Checks a request's access token, and returns the token's expiry time.
+///
+/// The token is removed from the request, so that watches of the same key can be shared between
+/// clients.
 fn authorize(
     gate: Option<&Gate>,
     parts: &Parts,
@@ -205,7 +210,7 @@ fn authorize(
     Ok(pass.until)
 }
 
-/// What the headers say of waiting.
+/// Parses the long-poll and streaming options from the request headers.
 fn waits_of(parts: &Parts) -> Waits {
     let names = ["accept", "prefer", "last-event-id"].into_iter();
     let headers = names.filter_map(|name| Some((name, parts.headers.get(name)?.to_str().ok()?)));
@@ -217,16 +222,16 @@ async fn wake_one<H: House>(house: &H, name: Option<&str>, body: &[u8]) -> Resul
     wake::answer(house.wake(name, period).await?, period).await
 }
 
-/// Each request at `debug`; one that the host or the broker failed at `info`.
+/// Logs a request at `debug` level, or at `info` if an API request failed with a 5xx status.
 fn log(parts: &Parts, id: &HeaderValue, response: &Response<Body>, began: Instant) {
     let status = response.status().as_u16();
     let text = |value: &HeaderValue| value.to_str().unwrap_or_default().to_owned();
     let path = || dayfly_cli::text::excerpt(parts.uri.path(), LOGGED_PATH_CHARS);
     let replica = || response.headers().get("dayfly-replica").map(text).unwrap_or_default();
     let ms = || began.elapsed().as_millis() as u64;
-    // Whoever probes asks all the time, and is answered.
+    // Health checks are frequent, so their failures stay at `debug` level.
     let probes = || !parts.uri.path().contains("/v1/");
-    // The level of an event is fixed where it stands.
+    // `tracing` needs a constant level at each call site, hence the two calls.
     if status >= 500 && !probes() {
         info!(replica = replica(), request = text(id), method = %parts.method, path = path(), status, ms = ms(), "request");
     } else {
@@ -247,12 +252,12 @@ fn ready(readiness: Readiness) -> Response<Body> {
     }
 }
 
-/// Reads a body to its end, within its limits of size, time and memory.
+/// Reads a request body, enforcing the size limit, the timeout and the buffer budget.
 async fn read(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>, Refusal> {
     if body.is_end_stream() {
         return Ok(Vec::new());
     }
-    // One that is announced as too large is not waited for.
+    // Reject an oversized `Content-Length` without reading the body.
     if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
         return Err(Refusal::BodyTooLarge);
     }
@@ -263,13 +268,13 @@ async fn read(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>, Refusa
             if bytes.len() + data.len() > BODY_BYTES_MAX {
                 return Err(Refusal::BodyTooLarge);
             }
-            // As it arrives: a client that only announces a large body takes nothing from others.
+            // Charge bytes as they arrive, so that merely declaring a large body uses no budget.
             charge.grow_to(bytes.len() + data.len())?;
             bytes.extend_from_slice(&data);
         }
         Ok(bytes)
     });
-    // Most bodies come with their head, and need no timer.
+    // Most bodies arrive together with the head, so poll once before setting up a timer.
     match poll_fn(|cx| Poll::Ready(collecting.as_mut().poll(cx))).await {
         Poll::Ready(collected) => collected,
         Poll::Pending => {
@@ -278,21 +283,21 @@ async fn read(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>, Refusa
     }
 }
 
-/// Whether the API may look at this header (docs/reference/http-api.md). Browsers send a dozen others, and each would be copied into the
-/// component.
+/// Returns whether the API reads this header (`docs/reference/http-api.md`). Others are dropped,
+/// since browsers send many and each would be copied into the component.
 fn is_for_the_api(name: &HeaderName, value: &HeaderValue) -> bool {
     match name.as_str() {
-        // A body is JSON unless it is said to be something else.
+        // JSON is the default, so only other content types need to be passed on.
         "content-type" => value != "application/json",
         "prefer" | "if-none-match" | "idempotency-key" => true,
-        // What else clients accept makes no difference.
+        // `Accept` matters only when it requests an event stream.
         "accept" => value.as_bytes().windows(TYPE.len()).any(|part| part == TYPE.as_bytes()),
         name => name.starts_with("dayfly-") && name != "dayfly-authorization",
     }
 }
 
 fn request_of(parts: &Parts, path: String, body: Vec<u8>) -> contract::Request {
-    // A value that is no text must not get lost: the API refuses it, where it means something.
+    // Convert non-UTF-8 values lossily instead of dropping them, so that the API can reject them.
     let headers = parts
         .headers
         .iter()

@@ -1,13 +1,14 @@
-//! The signals that end a process.
+//! Handles the shutdown signals SIGINT and SIGTERM.
 
 use std::time::{Duration, Instant};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Equal signals that come closer together are one wish: `timeout` sends one to the process, and then one to its group.
+/// Identical signals within this window count as one, because `timeout` signals both the process
+/// and its process group.
 const ONE_WISH: Duration = Duration::from_millis(500);
 
-/// Ctrl-C, and what a service manager sends.
+/// Listens for SIGINT (Ctrl-C) and SIGTERM.
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -15,7 +16,7 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// From now on they do not kill the process. An error means that the system does not let us.
+    /// Installs the signal handlers, after which these signals no longer terminate the process.
     pub fn new() -> std::io::Result<Self> {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
@@ -24,7 +25,7 @@ impl Signals {
         })
     }
 
-    /// Waits for the next of them.
+    /// Waits for the next shutdown signal, ignoring immediate duplicates.
     pub async fn first(&mut self) {
         loop {
             let kind = tokio::select! {

@@ -1,4 +1,4 @@
-//! A client's socket. It gives up on a peer that does not read, and may leave small answers to a [`Sender`].
+//! A client socket with a write timeout, which can delegate small responses to a [`Sender`].
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -13,9 +13,10 @@ use tokio::time::{Sleep, sleep};
 
 use super::sender::{Outgoing, Sender};
 
-/// How long a client may take nothing of an answer that is ready for it.
+/// How long a write may stall, because the client is not reading, before the connection fails.
 const WRITE_MAX: Duration = Duration::from_secs(15);
-/// Longer answers are not copied for the sender: each connection keeps the buffer.
+/// The maximum size of a response that is copied for the sender thread. It is small because each
+/// connection retains its buffer.
 const DEFERRED_BYTES_MAX: usize = 1024;
 
 pub struct Socket {
@@ -35,7 +36,8 @@ impl Socket {
         Arc::clone(&self.outgoing)
     }
 
-    /// Passes on how a write went, and fails one that has been pending for too long.
+    /// Forwards the result of a write poll, or fails the write if it has been pending for
+    /// `WRITE_MAX`.
     fn within_limit<T>(&mut self, cx: &mut Context<'_>, poll: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if poll.is_ready() {
             self.stalled = None;
@@ -60,7 +62,8 @@ impl AsyncWrite for Socket {
         self.within_limit(cx, poll)
     }
 
-    /// Copying a small head and body together costs less than having the system gather them.
+    /// Concatenates small slices, since copying a short head and body is cheaper than a vectored
+    /// write.
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -82,7 +85,8 @@ impl AsyncWrite for Socket {
         true
     }
 
-    /// Does not wait for the sender, only for what that could not send. hyper flushes whenever its task is woken.
+    /// Flushes only if the sender failed to write everything. hyper flushes on every wakeup, so an
+    /// unconditional flush would bypass the sender.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.outgoing.is_stuck() {
             return Poll::Ready(Ok(()));
@@ -119,7 +123,7 @@ mod tests {
         (client, listener.accept().await.unwrap().0)
     }
 
-    /// Answers each request with its path in angle brackets.
+    /// Serves a connection that responds to each request with its path in angle brackets.
     fn echo(stream: TcpStream, sender: &Sender) {
         let io = TokioIo::new(Socket::new(stream, Some(sender.clone())));
         let answer = async |request: Request<_>| {
@@ -142,7 +146,7 @@ mod tests {
     async fn an_answer_that_finds_the_socket_full_goes_out_when_the_client_reads() {
         for connection in ["keep-alive", "close"] {
             let (mut client, stream) = pair().await;
-            // The system may make room once more, when its buffers have grown.
+            // Fill the socket repeatedly, because the kernel may grow its buffers.
             while tokio::time::timeout(Duration::from_millis(300), stream.writable()).await.is_ok() {
                 while stream.try_write(&[b' '; 4096]).is_ok() {}
             }
@@ -164,7 +168,7 @@ mod tests {
         for _ in 0..64 {
             pairs.push(pair().await);
         }
-        // All are answered at once, so that the sender's thread gets them.
+        // Serve all clients at once, so that the batch is large enough for the sender thread.
         let mut clients = Vec::new();
         for (mut client, stream) in pairs {
             client.write_all(requests.as_bytes()).unwrap();

@@ -1,4 +1,4 @@
-//! Pages on the web that ask for something: what `dayfly_host::http::origin` says of them, for this server.
+//! Applies the origin policy and CORS headers of `dayfly_host::http::origin` to hyper requests.
 
 use dayfly_host::http::origin::{Headers, Stranger, Strangers};
 use hyper::http::request::Parts;
@@ -7,10 +7,10 @@ use hyper::http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, head
 
 use super::{Body, Refusal};
 
-/// The origin of the page that a request comes from, which may see the answer; none if it comes from no page.
+/// The allowed `Origin` of a request, or `None` if it has no such header.
 pub type Page = Option<String>;
 
-/// Lets a request in, or refuses it.
+/// Checks a request's `Host` and `Origin` headers against the policy, and returns its origin.
 pub fn admit(strangers: &Strangers, parts: &Parts) -> Result<Page, Refusal> {
     let asked = parts.headers.get(header::HOST).and_then(|host| host.to_str().ok());
     let asked = parts.uri.authority().map(Authority::as_str).or(asked);
@@ -23,7 +23,7 @@ pub fn admit(strangers: &Strangers, parts: &Parts) -> Result<Page, Refusal> {
     Ok(origin)
 }
 
-/// What a browser is told that asks whether a page may send something; none if that is not what is asked.
+/// Returns the response to a CORS preflight, or `None` if the request is not a preflight.
 pub fn permission(parts: &Parts, page: &Page) -> Option<Response<Body>> {
     page.as_ref()?;
     let header = |name: &str| parts.headers.get(name)?.to_str().ok();
@@ -34,14 +34,14 @@ pub fn permission(parts: &Parts, page: &Page) -> Option<Response<Body>> {
     Some(response)
 }
 
-/// Lets the page see an answer.
+/// Adds the CORS headers that let the requesting page read the response.
 pub fn show(page: Page, headers: &mut HeaderMap) {
     add(page.map(|origin| dayfly_host::http::origin::shown(&origin)).unwrap_or_default(), headers);
 }
 
 fn add(more: Headers, headers: &mut HeaderMap) {
     for (name, value) in more {
-        // An origin that fits no header is no page's.
+        // Skip invalid header values. A real browser's origin is always valid.
         if let Ok(value) = HeaderValue::try_from(value) {
             headers.append(HeaderName::from_static(name), value);
         }

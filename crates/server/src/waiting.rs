@@ -1,4 +1,4 @@
-//! Answers that wait until there is something to say (`dayfly_host::http::wait`).
+//! Serves long polls and event streams, using the protocol in `dayfly_host::http::wait`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,14 +18,15 @@ use super::budget::{Budget, FREE_BYTES};
 use super::connection::Seat;
 use super::{Body, House, Refusal};
 
-/// Before another replica is asked in place of one that froze or ended.
+/// The delay before watching another replica after the previous one froze or stopped.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How often a write is tried that comes too early.
+/// The retry interval for a write that depends on data that has not arrived yet.
 const LOOK: Duration = Duration::from_millis(10);
-/// After so many in a row that none could be asked the client is to try by itself.
+/// The number of consecutive failures to find a replica after which a stream ends, leaving the
+/// client to reconnect.
 const TRIES_MAX: u32 = 300;
 
-/// Has a request answered, at latest after its patience.
+/// Serves a long poll, responding once there is a result or `timeout` has passed.
 pub async fn answer<H: House>(
     house: &H,
     name: Option<&str>,
@@ -38,11 +39,12 @@ pub async fn answer<H: House>(
     if !is_not_yet(answer.status, &answer.body) || patience.is_zero() {
         return Ok(answer);
     }
-    // The clients offer to wait with every request, but few need this large future.
+    // Box the large retry future: clients send `prefer: wait` with every request, but few need to
+    // wait.
     Box::pin(retry(house, name, request, answer, until, seat)).await
 }
 
-/// Repeats a request that came too early, until it is served or the deadline has passed.
+/// Repeats a request whose response was 304 or `not_yet`, until it succeeds or the deadline passes.
 async fn retry<H: House>(
     house: &H,
     name: Option<&str>,
@@ -54,14 +56,16 @@ async fn retry<H: House>(
     let _place = seat.wait()?;
     let is_read = is_read(&request.method, &request.path);
     if !is_read && !request.headers.iter().any(is_after) {
-        // What a removal has observed is not here yet. Its coming may change no answer.
+        // This is a removal whose observed entries have not arrived yet. Their arrival may not
+        // trigger any watch, so poll instead.
         while is_not_yet(answer.status, &answer.body) && Instant::now() < until && !seat.is_over() {
             sleep(LOOK).await;
             answer = house.invoke(name, request.clone()).await?;
         }
         return Ok(answer);
     }
-    // A write is made once, so in its place a read waits for what it is to come after.
+    // A watch re-evaluates its request, which is unsafe for a write. Watch a read with the same
+    // session token instead.
     let look = if is_read { request.clone() } else { read_after(&request) };
     while Instant::now() < until && !seat.is_over() {
         let mut watched = match house.watch(name, look.clone()).await {
@@ -75,7 +79,7 @@ async fn retry<H: House>(
         while let Some(news) = next(&mut watched, until, seat).await {
             if !is_not_yet(news.status, &news.body) {
                 if is_read && news.body.len() > FREE_BYTES {
-                    // Each of the clients that wait gets a copy.
+                    // Each long poll gets a copy of the body, so check the buffer budget.
                     seat.budget.check()?;
                 }
                 answer = if is_read { (*news).clone() } else { house.invoke(name, request.clone()).await? };
@@ -91,7 +95,8 @@ async fn retry<H: House>(
     Ok(answer)
 }
 
-/// The next answer, unless the time or the server is over before.
+/// Waits for the watch's next response. Returns `None` if the deadline passes, the watch ends or
+/// the server shuts down.
 async fn next(watched: &mut Watched, until: Instant, seat: &Seat) -> Option<Arc<contract::Response>> {
     tokio::select! {
         news = timeout_at(until, watched.next()) => news.ok().flatten(),
@@ -103,7 +108,7 @@ fn is_after((name, _): &(String, String)) -> bool {
     name == "dayfly-after"
 }
 
-/// The shortest read that waits for the same writes.
+/// Builds a cheap read that waits for the same `dayfly-after` session token as `request`.
 fn read_after(request: &Request) -> Request {
     Request {
         method: "GET".to_owned(),
@@ -114,8 +119,10 @@ fn read_after(request: &Request) -> Request {
     }
 }
 
-/// Begins a stream of the answers to a read. What is refused is refused as without a stream, but for what passes: a browser that gets
-/// another status than 200 never asks again.
+/// Starts an event stream for a read.
+///
+/// Permanent errors are returned as ordinary responses. Temporary ones still open the stream,
+/// because a browser never reconnects after a status other than 200.
 pub async fn stream<H: House>(
     house: &H,
     name: Option<&str>,
@@ -135,7 +142,7 @@ pub async fn stream<H: House>(
     if let Some((first, _)) = begun.as_ref().filter(|(first, _)| ends_stream(first.status, &first.headers)) {
         return Ok(response_of((**first).clone()));
     }
-    // One event waits for a slow client; what comes meanwhile is left out, but for the last.
+    // Buffer one event for a slow client. Changes in the meantime are coalesced into the latest.
     let (events, body) = mpsc::channel(1);
     let (name, budget) = (name.map(str::to_owned), Arc::clone(&seat.budget));
     let mut stream = Stream { house: house.clone(), name, request, events, last: waits.last_event, budget, held: None };
@@ -157,7 +164,7 @@ pub async fn stream<H: House>(
     for (name, value) in STREAM_HEADERS {
         headers.insert(name, HeaderValue::from_static(value));
     }
-    // Who answered first, and whether it was still being filled.
+    // Forward the headers that name the first replica and show whether it was still bootstrapping.
     for (name, value) in said.iter().filter(|(name, _)| matches!(&**name, "dayfly-replica" | "dayfly-complete")) {
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
             headers.insert(name, value);
@@ -166,17 +173,17 @@ pub async fn stream<H: House>(
     Ok(response)
 }
 
-/// A client that follows a read.
+/// The state of one client's event stream.
 struct Stream<H> {
     house: H,
     name: Option<String>,
     request: Request,
     events: mpsc::Sender<Bytes>,
-    /// The id of the event that it had last.
+    /// The id of the last event that the client received.
     last: Option<String>,
     budget: Arc<Budget>,
-    /// The body of the latest response, if it is large. The replica keeps that for the watch, so it
-    /// stays charged.
+    /// The body of the latest response, if it is large. The replica retains it for the watch, so it
+    /// stays charged to the buffer budget.
     held: Option<Bytes>,
 }
 
@@ -187,7 +194,7 @@ impl<H: House> Stream<H> {
         Ok(())
     }
 
-    /// Sends events until the client is gone, or nobody can answer.
+    /// Sends events until the client disconnects or no replica can serve the watch.
     async fn run(mut self, begun: Option<(Arc<contract::Response>, Watched)>) {
         if self.events.send(Bytes::from_static(RETRY)).await.is_err() {
             return;
@@ -221,13 +228,15 @@ impl<H: House> Stream<H> {
         }
     }
 
-    /// Sends an answer that the client does not have; whether the stream goes on.
+    /// Sends a response as an event, unless the client already has it. Returns whether the stream
+    /// continues.
     async fn tell(&mut self, answer: &Arc<contract::Response>) -> bool {
         if self.hold(answer).is_err() {
             return false;
         }
         let Some(start) = start_of_news(answer.status, &answer.headers, &mut self.last) else {
-            // Its client connects again, and hears why: its view was deleted, say.
+            // End the stream on a permanent error, such as a deleted view. The client sees the
+            // error when it reconnects.
             return !ends_stream(answer.status, &answer.headers);
         };
         let parts = match self.held.clone() {
@@ -242,7 +251,7 @@ impl<H: House> Stream<H> {
         true
     }
 
-    /// The replica froze or ended.
+    /// Restarts the watch after its replica froze or stopped. Returns `None` if all attempts fail.
     async fn watch_another(&self) -> Option<Watched> {
         for _ in 0..TRIES_MAX {
             sleep(PAUSE).await;

@@ -1,5 +1,5 @@
-//! `POST /v1/wake` with `{"seconds":30}`: a replica is kept awake for so long, and answers when it has the whole
-//! database.
+//! Handles `POST /v1/wake` with a body such as `{"seconds":30}`. It keeps a replica awake for that
+//! period, and responds once the replica has bootstrapped.
 
 use std::time::{Duration, Instant};
 
@@ -13,34 +13,34 @@ use tokio::time::timeout;
 use super::{Body, Refusal};
 use crate::metrics;
 
-/// The fewest and the most seconds that may be asked for.
+/// The allowed range of the awake period, in seconds.
 const SECONDS: std::ops::RangeInclusive<f64> = 1.0..=840.0;
-/// How long a replica that is asked for its root may take.
+/// The timeout for querying the replica's state digest.
 const STATUS_MAX: Duration = Duration::from_millis(500);
 
-/// A replica that was woken.
+/// The result of waking a replica.
 #[derive(Clone, Debug)]
 pub struct Woken {
-    /// The replica.
+    /// The replica that is now awake.
     pub replica: Replica,
-    /// When it was started, if it was for this.
+    /// The start time, if the replica was started for this request.
     pub started: Option<Instant>,
-    /// Whether it is always awake, whatever was asked for.
+    /// Whether the replica is permanently awake, regardless of the requested period.
     pub stands: bool,
 }
 
-/// Reads how long a replica is to be awake.
+/// Parses the awake period from a request body.
 pub fn period(body: &[u8]) -> Result<Duration, Refusal> {
     let parsed: Value = serde_json::from_slice(body).unwrap_or_default();
     wake::period(&parsed, SECONDS).ok_or(Refusal::BadWake)
 }
 
-/// Waits until a woken replica is complete, for half of the period at most, and gives the answer.
+/// Waits up to half of the period for the replica to bootstrap, then builds the wake response.
 pub async fn answer(woken: Woken, period: Duration) -> Result<Response<Body>, Refusal> {
     let Woken { replica, started, stands } = woken;
     let mut report = replica.watch();
     let settled = report.wait_for(|report| report.complete || matches!(report.phase, Phase::Ended(_)));
-    // Who is not complete in time, or whose task is gone, is told by its report.
+    // A timeout or a stopped replica shows in the report that is read below.
     let _ = timeout(period / 2, settled).await;
     let filled = started.map(|started| started.elapsed());
     let report = replica.report();
@@ -48,7 +48,7 @@ pub async fn answer(woken: Woken, period: Duration) -> Result<Response<Body>, Re
         Phase::Ended(_) => return Err(Refusal::NoReplica("the woken replica has stopped".to_owned())),
         Phase::Awake { until_ms } if stands => until_ms.max(system_now_ms() + period.as_millis() as u64),
         Phase::Awake { until_ms } => until_ms,
-        // It froze at this very moment.
+        // The replica has just frozen again, so its awake period ends now.
         Phase::Frozen => system_now_ms(),
     };
     let body = WakeStatus {
@@ -67,7 +67,7 @@ pub async fn answer(woken: Woken, period: Duration) -> Result<Response<Body>, Re
     Ok(response)
 }
 
-/// The digest of its state, if it says so in time.
+/// Returns the replica's state digest, or `None` if it does not respond in time.
 async fn root(replica: &Replica) -> Option<String> {
     let answer = timeout(STATUS_MAX, replica.peek(metrics::peeking("/v1/status", ""))).await.ok()??;
     let status: Value = serde_json::from_slice(&answer.body).ok()?;

@@ -1,17 +1,19 @@
-//! Reads Prometheus' text format, strictly.
+//! A strict parser for the Prometheus text format, used to test `/metrics`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Samples by name and labels, as they stand in the text.
+/// Sample values, keyed by metric name and labels exactly as they appear in the text.
 pub type Samples = BTreeMap<String, f64>;
 
-/// Reads a page. Panics where it is not of the format: a sample without its family's help and type, families that are
-/// interleaved, a series twice, a name, label or value that is none.
+/// Parses a metrics page.
+///
+/// Panics on any format violation: a sample without `HELP` and `TYPE` lines, interleaved families,
+/// a duplicate series, or an invalid name, label or value.
 pub fn read(page: &str) -> Samples {
     let mut samples = Samples::new();
     let mut families = BTreeSet::new();
     let (mut family, mut kind) = (String::new(), String::new());
-    assert!(page.ends_with('\n'), "the last line ends");
+    assert!(page.ends_with('\n'), "the page must end with a newline");
     for line in page.lines() {
         if let Some(help) = line.strip_prefix("# HELP ") {
             family = help.split_once(' ').expect("there is a help").0.to_owned();
@@ -27,7 +29,7 @@ pub fn read(page: &str) -> Samples {
         } else {
             let (series, value) = line.rsplit_once(' ').expect("there is a value");
             let name = series.split('{').next().expect("there is a name");
-            let suffix = name.strip_prefix(&family).unwrap_or_else(|| panic!("{line} is not of {family}"));
+            let suffix = name.strip_prefix(&family).unwrap_or_else(|| panic!("{line} does not belong to {family}"));
             let suffixes: &[&str] = if kind == "histogram" { &["_bucket", "_sum", "_count"] } else { &[""] };
             assert!(suffixes.contains(&suffix), "{line}");
             labels(&series[name.len()..]);
@@ -38,7 +40,7 @@ pub fn read(page: &str) -> Samples {
     samples
 }
 
-/// Reads `{name="value",…}`, or nothing.
+/// Asserts that `text` is empty or a valid label set of the form `{name="value",…}`.
 fn labels(text: &str) {
     let Some(inside) = text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')) else {
         assert_eq!(text, "");
@@ -57,7 +59,7 @@ fn labels(text: &str) {
     }
 }
 
-/// Where the quote is that is not escaped.
+/// Returns the position of the first unescaped quote.
 fn closing_quote(text: &str) -> Option<usize> {
     let mut escaped = false;
     text.char_indices().find_map(|(at, c)| {

@@ -1,4 +1,4 @@
-//! Just enough HTTP to see what a server does, byte by byte.
+//! A minimal blocking HTTP/1.1 client, which gives tests control over the exact bytes sent.
 
 #![allow(missing_docs, reason = "the names are those of HTTP")]
 
@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 
 use serde_json::Value;
 
-/// An answer.
+/// A parsed HTTP response. Header names are in lower case.
 #[derive(Debug)]
 pub struct Answer {
     pub status: u16,
@@ -24,30 +24,30 @@ impl Answer {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// The body as JSON; null if it is none.
+    /// Parses the body as JSON, returning `null` if it is invalid.
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
 
-    /// The code of an error.
+    /// Returns the API error code in the body, or an empty string.
     pub fn code(&self) -> String {
         self.json()["error"]["code"].as_str().unwrap_or_default().to_owned()
     }
 }
 
-/// A connection.
+/// A TCP connection to the server under test.
 pub struct Connection {
     pub stream: TcpStream,
 }
 
 impl Connection {
     pub fn open(address: SocketAddr) -> Self {
-        let stream = TcpStream::connect(address).expect("it listens");
+        let stream = TcpStream::connect(address).expect("the server is listening");
         stream.set_read_timeout(Some(crate::poll::TIMEOUT)).expect("it can be set");
         Self { stream }
     }
 
-    /// The answer to a request over a connection of its own.
+    /// Sends one request on a new connection and returns the response.
     pub fn ask(address: SocketAddr, method: &str, path: &str, body: Option<&Value>) -> Answer {
         let body = body.map(Value::to_string);
         let described =
@@ -60,22 +60,23 @@ impl Connection {
     }
 
     pub fn write(&mut self, bytes: &[u8]) {
-        self.stream.write_all(bytes).expect("it reads");
+        self.stream.write_all(bytes).expect("the request can be written");
     }
 
-    /// Reads one answer; it has to have a length.
+    /// Reads one response, skipping `100 Continue`. The body is read only if it has a
+    /// `Content-Length`.
     pub fn answer(&mut self) -> Answer {
         self.stream.set_read_timeout(Some(crate::poll::TIMEOUT)).expect("it can be set");
         let mut reader = BufReader::new(&mut self.stream);
         let mut line = String::new();
         loop {
             line.clear();
-            reader.read_line(&mut line).expect("it answers");
+            reader.read_line(&mut line).expect("the server responds");
             let status: u16 = line.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status");
             let mut headers = Vec::new();
             loop {
                 line.clear();
-                reader.read_line(&mut line).expect("it answers");
+                reader.read_line(&mut line).expect("the server responds");
                 let Some((name, value)) = line.trim_end().split_once(": ") else { break };
                 headers.push((name.to_ascii_lowercase(), value.to_owned()));
             }

@@ -1,18 +1,18 @@
-//! Polling for a condition.
+//! Helpers that poll until a condition holds, with a timeout.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-/// How long anything that is awaited may take on a busy machine.
+/// The timeout for any awaited condition. It is generous, so that tests pass on a busy machine.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(50);
 
-/// Waits until this holds.
+/// Polls until `holds` returns true. `what` describes the condition in the error message.
 ///
 /// # Errors
-/// It does not hold within a minute, or looking at it fails.
+/// Fails if `holds` returns an error, or is still false after a minute.
 pub fn await_that(what: &str, mut holds: impl FnMut() -> Result<bool>) -> Result<()> {
     let until = Instant::now() + TIMEOUT;
     while !holds()? {

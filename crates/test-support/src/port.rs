@@ -1,25 +1,26 @@
-//! Ports for servers that cannot be told to take any.
+//! Allocates ports for test servers that cannot bind to port 0.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::ops::Range;
 
-/// Below those that the system gives to outgoing connections. One of these might be taken before the server listens: by anybody's
-/// connection, or even by that of whoever looks whether the server listens, which then talks to itself.
+/// A range below the ephemeral ports. An ephemeral port could be taken by an outgoing connection
+/// before the server binds it, even by a readiness probe that then connects to itself.
 const PORTS: Range<u64> = 10_000..30_000;
 const TRIES: usize = 100;
 
-/// A TCP port of loopback that is free now, and that no other call gives while this process lives, in whichever process.
+/// Returns a free loopback TCP port. No other call, in any process, returns the same port while
+/// this process lives.
 ///
-/// Two tests that drew the same port before either server listened would both talk to one of the servers. So the UDP port of the same
-/// number stays bound, as a lock.
+/// The UDP port with the same number stays bound as a lock. Otherwise two tests could pick one port
+/// before either server listens, and both would connect to the same server.
 ///
 /// # Errors
-/// All that were tried are taken.
+/// Fails if every port that was tried is in use.
 pub fn free_port() -> io::Result<u16> {
     let random = || PORTS.start + RandomState::new().build_hasher().finish() % (PORTS.end - PORTS.start);
-    // The cast holds: all of them are ports.
+    // The cast cannot truncate, because `PORTS` lies within the `u16` range.
     let mut tried = (0..TRIES).map(|_| random() as u16);
     tried.find(|port| reserve(*port).is_ok()).ok_or_else(|| io::ErrorKind::AddrInUse.into())
 }

@@ -1,5 +1,5 @@
-//! TCP proxies between a client and a broker: a thin line, which lets only so many bytes a second through to the client,
-//! and one that can be cut.
+//! TCP proxies that simulate network faults between a client and a broker: limited bandwidth, and
+//! outages.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-/// How much is handed on at a time.
+/// The size of the copy buffer.
 const PIECE_BYTES: usize = 16 << 10;
 
-/// Listens on a free port of this machine for as long as the process lives, and hands on to `to`. What comes from there is
-/// slowed down to so many bytes a second on each connection.
+/// Starts a proxy to `to` on a free loopback port, and returns its address. Traffic from the server
+/// is limited to `bytes_per_second` per connection. The proxy runs until the process exits.
 pub fn throttle(to: SocketAddr, bytes_per_second: u64) -> Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;
@@ -21,7 +21,7 @@ pub fn throttle(to: SocketAddr, bytes_per_second: u64) -> Result<SocketAddr> {
     Ok(address)
 }
 
-/// The same at this listener, which may come and go.
+/// Starts a throttling proxy to `to` on an existing listener.
 pub fn hand_on_from(listener: TcpListener, to: SocketAddr, bytes_per_second: u64) {
     thread::spawn(move || {
         for client in listener.incoming().map_while(Result::ok) {
@@ -33,7 +33,8 @@ pub fn hand_on_from(listener: TcpListener, to: SocketAddr, bytes_per_second: u64
     });
 }
 
-/// A line that can be cut: what goes over it ends then, and whoever connects is hung up on, until it is mended.
+/// A TCP proxy that can simulate an outage. While it is cut, it closes all existing and new
+/// connections.
 #[derive(Debug)]
 pub struct Line {
     address: SocketAddr,
@@ -43,12 +44,12 @@ pub struct Line {
 #[derive(Debug, Default)]
 struct LineState {
     is_cut: bool,
-    /// Both ends of all that was connected.
+    /// The client and server sockets of all proxied connections.
     open: Vec<TcpStream>,
 }
 
 impl Line {
-    /// A line to there, from a free port of this machine, for as long as the process lives.
+    /// Starts a proxy to `server` on a free loopback port. It runs until the process exits.
     pub fn to(server: SocketAddr) -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let line = Self { address: listener.local_addr()?, state: Arc::default() };
@@ -69,28 +70,28 @@ impl Line {
         Ok(line)
     }
 
-    /// Where it begins.
+    /// Returns the address that clients connect to.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Cuts it.
+    /// Closes all connections, and drops new ones until the proxy is restored.
     pub fn cut(&self) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.is_cut = true;
         for stream in state.open.drain(..) {
-            // It may have ended by itself.
+            // The connection may already be closed.
             let _ = stream.shutdown(Shutdown::Both);
         }
     }
 
-    /// Mends it for those who connect from now on.
+    /// Ends the outage, so that new connections are forwarded again.
     pub fn mend(&self) {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).is_cut = false;
     }
 }
 
-/// Copies until either side ends, and then ends the other.
+/// Copies data at a limited rate until either socket closes, then shuts down both.
 fn hand_on(mut from: TcpStream, mut to: TcpStream, bytes_per_second: u64) {
     let mut piece = vec![0; PIECE_BYTES];
     let (began, mut passed) = (Instant::now(), 0_u64);
@@ -102,7 +103,7 @@ fn hand_on(mut from: TcpStream, mut to: TcpStream, bytes_per_second: u64) {
         let due = Duration::from_secs_f64(passed as f64 / bytes_per_second as f64);
         thread::sleep(due.saturating_sub(began.elapsed()));
     }
-    // They may have ended already.
+    // Either socket may already be closed.
     let _ = from.shutdown(Shutdown::Both);
     let _ = to.shutdown(Shutdown::Both);
 }

@@ -1,37 +1,41 @@
-//! Where the broker is, and who connects.
+//! Parses the broker URL into an address and credentials.
 
 use std::fmt;
 
 use crate::{has_bare_separator, masked};
 
-/// What stands in the variable `broker`: `amqp://user:password@host:port/vhost`. What is left out is `guest`, `guest`,
-/// `localhost`, 5672 and `/`. User, password and vhost are percent-encoded.
+/// A parsed broker URL of the form `amqp://user:password@host:port/vhost`.
+///
+/// Omitted parts default to `guest`, `guest`, `localhost`, 5672 and `/`. The user, password and
+/// vhost are percent-encoded in the URL.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Address {
-    /// A name, or an address; one of IPv6 without brackets.
+    /// The host name or IP address. IPv6 addresses have no brackets.
     pub host: String,
-    /// The port.
+    /// The TCP port.
     pub port: u16,
-    /// Whether it begins with `amqps://`.
+    /// Whether the URL scheme is `amqps`.
     pub is_tls: bool,
-    /// Who connects.
+    /// The user name.
     pub user: String,
-    /// Its password.
+    /// The user's password.
     pub password: String,
     /// The virtual host.
     pub vhost: String,
-    /// The `?heartbeat=` of the URL, in seconds: in place of the usual one. 0: as the broker wishes.
+    /// The heartbeat interval in seconds from the URL's `?heartbeat=`, which overrides the default.
+    /// 0 accepts the broker's proposal.
     pub heartbeat_s: Option<u16>,
 }
 
-/// What AMQP has room for in a name.
+/// The maximum length of an AMQP short string.
 const VHOST_BYTES_MAX: usize = 255;
 
 impl Address {
-    /// Reads a URL.
+    /// Parses a broker URL.
     ///
     /// # Errors
-    /// It is none, or one that a guest cannot use. The text tells what to change, and no password.
+    /// Fails if the URL is malformed or uses unsupported options. The message explains the fix and
+    /// does not contain the password.
     pub fn read(url: &str) -> Result<Self, String> {
         let url = url.trim();
         let refuse = |reason: &str| {
@@ -89,7 +93,7 @@ impl Address {
         if vhost.len() > VHOST_BYTES_MAX {
             return Err(refuse("the vhost is longer than 255 bytes"));
         }
-        // PLAIN ends each with a zero.
+        // SASL PLAIN uses NUL as its field separator.
         if user.contains('\0') || password.contains('\0') {
             return Err(refuse("the user or password contains a NUL byte"));
         }
@@ -104,7 +108,7 @@ impl Address {
     }
 }
 
-/// Host and port, for people.
+/// Formats the address as `host:port`, without credentials.
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.host.contains(':') {
@@ -115,7 +119,7 @@ impl fmt::Display for Address {
     }
 }
 
-// By hand: without the password.
+// Implemented manually to omit the password.
 impl fmt::Debug for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Address")
@@ -128,7 +132,8 @@ impl fmt::Debug for Address {
     }
 }
 
-/// Percent-decoded; none if it is no UTF-8 or a `%` is not followed by two digits.
+/// Percent-decodes `text`. Returns `None` if the result is not UTF-8 or a `%` is not followed by
+/// two hex digits.
 fn decoded(text: &str) -> Option<String> {
     let is_escape = |rest: &str| rest.get(..2).is_some_and(|digits| digits.bytes().all(|it| it.is_ascii_hexdigit()));
     let decoded = percent_encoding::percent_decode_str(text).decode_utf8().ok()?;
@@ -184,7 +189,7 @@ mod tests {
             "amqp://u:s3cret@h/v?frame_max=1",
             &format!("amqp://u:s3cret@h/{}", "v".repeat(256)),
         ] {
-            let reason = Address::read(url).err().unwrap_or_else(|| panic!("{url} is taken"));
+            let reason = Address::read(url).err().unwrap_or_else(|| panic!("{url} was accepted"));
             assert!(reason.contains("`broker`") && reason.contains("is not a valid broker URL"), "{reason}");
             assert!(!reason.contains("s3cret"), "{reason}");
         }

@@ -1,4 +1,4 @@
-//! What the broker delivers of the inbox, of `combiner` and of `anyone`.
+//! Handles deliveries and acknowledgements for the inbox, `combiner` and `anyone` queues.
 
 use crate::{ANYONE_PREFETCH, Ack, PREFETCH, Refusal, Source, TAKE_OVER};
 use amq_protocol::protocol::{AMQPClass, basic};
@@ -10,7 +10,7 @@ use super::reader::Fault;
 use super::request::{ANYONE_TAG, COMBINER_TAG, INBOX_TAG, Request, queue_of};
 use super::{CONSUME, Delivery, Session, SessionEvent};
 
-/// How far the queue `anyone` is consumed, and whether it should be.
+/// The state of the consumer on the `anyone` queue. `wanted` is the host's latest request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Anyone {
     Idle { wanted: bool },
@@ -19,12 +19,13 @@ pub(super) enum Anyone {
     Ending { wanted: bool },
 }
 
-/// For how long messages may stay unacknowledged, in milliseconds. Should the instance vanish, its successor gets them again.
+/// The longest time for which an acknowledgement is deferred, in milliseconds. If the instance dies
+/// meanwhile, the broker redelivers the messages.
 const ACK_PAUSE_MS: u64 = 1_000;
-/// How many acknowledgements wait at most, so that the broker always has leave to deliver more.
+/// The maximum number of deferred acknowledgements, chosen so that the prefetch window never fills.
 const ACKS_MAX: u16 = PREFETCH / 8;
 
-/// An acknowledgement as the codec has it.
+/// Converts an acknowledgement to the codec's `basic.ack` method.
 pub(super) fn method(ack: Ack) -> AMQPClass {
     AMQPClass::Basic(basic::AMQPMethod::Ack(basic::Ack { delivery_tag: ack.tag, multiple: ack.multiple }))
 }
@@ -53,7 +54,8 @@ impl Session {
         }
         let cancel = basic::Cancel { consumer_tag: ANYONE_TAG.into(), nowait: false };
         self.ask(CONSUME, Request::Cancel(ANYONE_TAG), AMQPClass::Basic(basic::AMQPMethod::Cancel(cancel)));
-        // What has not been passed on goes to others.
+        // Requeue the deliveries that the host has not taken, so that other replicas can serve
+        // them.
         let mut tags = Vec::new();
         self.events.retain(|event| match event {
             SessionEvent::Delivered(delivery) if delivery.source == Source::Anyone => {
@@ -84,11 +86,11 @@ impl Session {
         }
     }
 
-    /// The broker ended a consumer.
+    /// Handles a `basic.cancel` from the broker, failing the session unless it was expected.
     pub(super) fn on_cancelled(&mut self, tag: &str) {
         let expected = match tag {
             INBOX_TAG => self.retiring,
-            // We have ended it ourselves, and hear of that too.
+            // We are cancelling this consumer ourselves.
             ANYONE_TAG => matches!(self.anyone, Anyone::Ending { .. }),
             _ => false,
         };
@@ -126,7 +128,7 @@ impl Session {
             }
             return Ok(());
         }
-        // The broker sends nothing after it has confirmed the end.
+        // Deliveries can arrive until the broker confirms the cancellation. Requeue them.
         if source == Source::Anyone && matches!(self.anyone, Anyone::Ending { .. }) {
             self.give_back(tag);
             return Ok(());
@@ -140,10 +142,10 @@ impl Session {
         Ok(())
     }
 
-    /// Acknowledges what was consumed, together with whatever is written next, or after a while.
+    /// Sends an acknowledgement with the next outgoing frame, or after a delay.
     ///
-    /// Sockets of WebAssembly have no TCP_NODELAY: after a small message of its own the next one, a write that a client waits for
-    /// perhaps, would be held back until the broker's system has acknowledged the first, some 40 ms.
+    /// WASI sockets have no `TCP_NODELAY`. After a small standalone ack, Nagle's algorithm would
+    /// hold back the next frame, possibly a write that a client is waiting for, by about 40 ms.
     pub(super) fn send_ack(&mut self, ack: Ack) {
         if self.writer.patient_method(CONSUME, method(ack)) {
             self.acks += 1;
@@ -154,9 +156,9 @@ impl Session {
         }
     }
 
-    /// Lets the broker deliver this to another.
+    /// Rejects a delivery and requeues it for another consumer.
     fn give_back(&mut self, tag: u64) {
-        // It is answered for by what follows.
+        // The nack below settles this tag, so no ack is sent for it.
         let _ = self.ledger.answer([tag]);
         let nack = basic::Nack { delivery_tag: tag, multiple: false, requeue: true };
         self.writer.method(CONSUME, AMQPClass::Basic(basic::AMQPMethod::Nack(nack)));

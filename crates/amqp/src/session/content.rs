@@ -1,33 +1,33 @@
-//! Putting a message together from its method, its header and the pieces of its body.
+//! Reassembles an AMQP message from its method, header and body frames.
 
 use amq_protocol::protocol::basic::Deliver;
 
 use super::header::Header;
 use super::reader::Fault;
 
-/// Larger bodies come as empty ones, which the component counts among the broken: no frame of Dayfly is as large, and
-/// what others publish into its queues must not fill the guest's memory.
+/// The maximum body size. Larger bodies are delivered as empty, which the component counts as
+/// malformed. No Dayfly frame is this large, and foreign messages must not exhaust memory.
 pub(super) const BODY_BYTES_MAX: u64 = 2 << 20;
 
-/// A message on its way.
+/// The reassembly state of one channel's incoming message.
 #[derive(Debug, Default)]
 pub(super) enum Content {
     #[default]
     None,
-    /// Its header comes next.
+    /// The method has arrived, and the header frame comes next.
     Begun(Whence),
-    /// So many bytes of it are still to come.
+    /// The header has arrived. The number is the count of body bytes still missing.
     Partly(Message, u64),
 }
 
-/// Why there is a message.
+/// The method that introduced a message: `basic.deliver` or `basic.return`.
 #[derive(Debug, PartialEq)]
 pub(super) enum Whence {
     Delivered(Deliver),
     Returned,
 }
 
-/// A whole message.
+/// A message received from the broker.
 #[derive(Debug, PartialEq)]
 pub(super) struct Message {
     pub(super) whence: Whence,
@@ -38,7 +38,7 @@ pub(super) struct Message {
 const OUT_OF_ORDER: Fault = Fault("the frames of a message arrived out of order");
 
 impl Content {
-    /// Whether another method may come.
+    /// Returns whether no message is being reassembled, so that a method frame may follow.
     pub(super) fn is_none(&self) -> bool {
         matches!(self, Self::None)
     }
@@ -51,7 +51,8 @@ impl Content {
         Ok(())
     }
 
-    /// Gives the message if it is whole: an empty one has no pieces.
+    /// Adds the header frame. Returns the message if its body is empty, since no body frames
+    /// follow.
     pub(super) fn take_header(&mut self, header: Header) -> Result<Option<Message>, Fault> {
         let Self::Begun(whence) = std::mem::take(self) else { return Err(OUT_OF_ORDER) };
         let missing = header.size;
@@ -59,7 +60,7 @@ impl Content {
         Ok(self.whole())
     }
 
-    /// As before.
+    /// Adds a body frame. Returns the message once it is complete.
     pub(super) fn take_piece(&mut self, piece: &[u8]) -> Result<Option<Message>, Fault> {
         let Self::Partly(message, missing) = self else { return Err(OUT_OF_ORDER) };
         let left = missing.checked_sub(piece.len() as u64);
@@ -92,25 +93,30 @@ mod tests {
     #[test]
     fn a_body_comes_in_pieces_or_not_at_all() {
         let mut content = Content::default();
-        content.begin(Whence::Returned).expect("nothing is under way");
+        content.begin(Whence::Returned).expect("no message is in progress");
         assert_eq!(content.take_header(header(5)), Ok(None));
         assert_eq!(content.take_piece(b"abc"), Ok(None));
-        let message = content.take_piece(b"de").expect("it is in order").expect("it is whole");
+        let message = content.take_piece(b"de").expect("the frame is in order").expect("the message is complete");
         assert_eq!(message.body, b"abcde");
-        content.begin(Whence::Returned).expect("nothing is under way");
-        assert!(content.take_header(header(0)).expect("it is in order").is_some_and(|message| message.body.is_empty()));
+        content.begin(Whence::Returned).expect("no message is in progress");
+        assert!(
+            content
+                .take_header(header(0))
+                .expect("the frame is in order")
+                .is_some_and(|message| message.body.is_empty())
+        );
         assert!(content.is_none());
     }
 
     #[test]
     fn a_body_too_large_comes_empty() {
         let mut content = Content::default();
-        content.begin(Whence::Returned).expect("nothing is under way");
+        content.begin(Whence::Returned).expect("no message is in progress");
         let piece = vec![0; 1 << 20];
         assert_eq!(content.take_header(header((2 << 20) + 1)), Ok(None));
         assert_eq!(content.take_piece(&piece), Ok(None));
         assert_eq!(content.take_piece(&piece), Ok(None));
-        let message = content.take_piece(&piece[..1]).expect("it is in order").expect("it is whole");
+        let message = content.take_piece(&piece[..1]).expect("the frame is in order").expect("the message is complete");
         assert!(message.body.is_empty());
     }
 
@@ -122,7 +128,7 @@ mod tests {
         assert!(content.begin(Whence::Returned).is_err());
         assert!(content.take_piece(b"a").is_err());
         let mut content = Content::Begun(Whence::Returned);
-        content.take_header(header(1)).expect("it is in order");
+        content.take_header(header(1)).expect("the frame is in order");
         assert!(content.take_piece(b"ab").is_err());
     }
 }

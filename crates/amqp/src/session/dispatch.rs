@@ -1,4 +1,4 @@
-//! Who has to know of what has come.
+//! Routes each incoming AMQP frame to its handler in the session.
 
 use amq_protocol::protocol::{AMQPClass, basic, channel, connection};
 
@@ -54,7 +54,7 @@ impl Session {
         Ok(())
     }
 
-    /// The broker ends the connection.
+    /// Handles a `connection.close` from the broker.
     fn on_close(&mut self, code: u16, said: &str) {
         match self.phase {
             Phase::Closing => self.end(SessionEvent::Closed),
@@ -84,7 +84,8 @@ impl Session {
                 }
                 let refusal = HINTS.of_request(&self.doing(number), code, said);
                 if matches!(self.phase, Phase::Closing) {
-                    // It goes anyway; but the broker waits for this before it confirms the end.
+                    // The error is irrelevant while closing, but the broker waits for the channel's
+                    // `close-ok` before it confirms the connection close.
                     let ok = channel::AMQPMethod::CloseOk(channel::CloseOk {});
                     self.writer.method(number, AMQPClass::Channel(ok));
                 } else {
@@ -143,7 +144,7 @@ impl Session {
         Ok(())
     }
 
-    /// What the broker has been asked over this channel, or what the channel is for.
+    /// Describes the channel's oldest pending request, or else its purpose, for error messages.
     pub(super) fn doing(&self, number: u16) -> String {
         match self.asked[index(number)].front() {
             Some(request) => request.doing(&self.opening.names, &self.inbox),

@@ -1,89 +1,98 @@
-//! What goes into a session and what comes out, but for bytes.
+//! The options, frames and events that a host exchanges with an AMQP session.
 
 pub use crate::Verdict;
 use crate::{Birth, Bounds, Names, Route, Source};
 
 use super::Address;
 
-/// What a session is made for.
+/// The options for opening a session.
 #[derive(Clone, Debug)]
 pub struct Opening {
-    /// Where the broker is, and who connects.
+    /// The broker's address and the credentials.
     pub address: Address,
-    /// What the cluster's things are called.
+    /// The names of the cluster's exchange and queues.
     pub names: Names,
-    /// What they hold.
+    /// The size limits and type of the queues.
     pub bounds: Bounds,
-    /// The replica's name, and so its inbox's.
+    /// The replica's name, which determines the name of its inbox.
     pub name: String,
-    /// After how many milliseconds without a consumer the inbox vanishes; at least 1.
+    /// The time without a consumer after which the broker deletes the inbox, in milliseconds. Must
+    /// be at least 1.
     pub inbox_expires_ms: u64,
-    /// How often each side shows that it lives, in seconds, unless the URL tells; 0: never. The broker may want it more
-    /// often.
+    /// The proposed heartbeat interval in seconds, unless the URL overrides it. The broker may
+    /// negotiate a shorter one. 0 accepts the broker's proposal.
     pub heartbeat_s: u16,
-    /// How long it may take until the session is ready, in milliseconds.
+    /// The timeout for the session to become ready, in milliseconds.
     pub connect_ms: u64,
-    /// When this session was made, with fresh randomness: of two for one inbox, the later has it.
+    /// The session's creation time and a fresh random value. If two sessions consume the same
+    /// inbox, the newer one wins.
     pub birth: Birth,
 }
 
 /// A frame to publish.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame<'a> {
-    /// Names it in [`SessionEvent::Settled`].
+    /// Identifies the frame in [`SessionEvent::Settled`].
     pub id: u64,
-    /// Where to.
+    /// The frame's destination.
     pub route: Route<&'a str>,
-    /// What.
+    /// The encoded frame.
     pub body: Vec<u8>,
-    /// After how many milliseconds it is worth nothing; none: keep it for the retention.
+    /// The TTL in milliseconds. `None` keeps the frame for as long as the queue exists.
     pub ttl_ms: Option<u32>,
 }
 
-/// A message.
+/// A message that the broker delivered from a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
-    /// Names it in [`super::Session::acknowledge`]; within this session.
+    /// The delivery tag to pass to [`super::Session::acknowledge`]. Only valid in this session.
     pub tag: u64,
-    /// Which queue it came from.
+    /// The queue that the message came from.
     pub source: Source,
     /// The frame's body.
     pub body: Vec<u8>,
-    /// It may have been delivered before.
+    /// Whether the broker may have delivered the message before.
     pub redelivered: bool,
 }
 
-/// What happens in a session.
+/// An event that a session reports to its host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionEvent {
-    /// All is declared and consumed. It comes once, before any other but the last.
+    /// All queues are declared and the consumers have started. This is the first event, unless the
+    /// session ends before it is ready.
     Ready {
-        /// How many messages waited in the inbox.
+        /// The number of messages that were waiting in the inbox.
         backlog: u32,
-        /// How many consumed `anyone` before us: with none, nobody may be there to hand us the database.
+        /// Consumers on the `anyone` queue before we connected. If zero, there may be no peer to
+        /// bootstrap from.
         servers: u32,
     },
-    /// Outcomes of frames, in the order in which they were published, each once.
+    /// Publish outcomes by frame id. Each frame is reported once, in publish order.
     Settled(Vec<(u64, Verdict)>),
-    /// A message.
+    /// A message arrived from a queue.
     Delivered(Delivery),
-    /// The next messages of the log, oldest first: at most [`LOG_BATCH_MESSAGES_MAX`] and, unless it is one,
-    /// [`LOG_BATCH_BYTES_MAX`].
+    /// The next messages of the broker log, oldest first. A batch has at most
+    /// [`LOG_BATCH_MESSAGES_MAX`] messages and, unless it has only one, [`LOG_BATCH_BYTES_MAX`]
+    /// bytes.
     LogBatch(Vec<Vec<u8>>),
-    /// The log has no more, as of when [`super::Session::read_log`] was called.
+    /// The log has been read up to where it ended when [`super::Session::read_log`] was called.
     LogEnd,
-    /// The last one: the broker refused. Trying again would not help until what the text names is mended.
+    /// Final event: the broker rejected a request. Retrying will not help until the cause in the
+    /// message is fixed.
     Refused(String),
-    /// The last one: the connection broke, or could not be made. Try again after a while.
+    /// Final event: the connection failed or could not be established. Retry after a delay.
     Broken(String),
-    /// The last one: another session took the inbox. Two replicas have one name, and this one has to end.
+    /// Final event: a newer replica with the same name took over the inbox, so this replica must
+    /// stop.
     TakenOver,
-    /// The last one: [`super::Session::close`] is done.
+    /// Final event: [`super::Session::close`] has completed.
     Closed,
 }
 
-/// How many messages an [`SessionEvent::LogBatch`] brings at most, so that one call into the component costs little a message.
+/// The maximum number of messages in a [`SessionEvent::LogBatch`]. Batching amortizes the cost of a
+/// call into the component.
 pub const LOG_BATCH_MESSAGES_MAX: usize = 256;
 
-/// How many bytes an [`SessionEvent::LogBatch`] brings at most, so that one call into the component stays short.
+/// The maximum size of a [`SessionEvent::LogBatch`] in bytes, which keeps each call into the
+/// component short.
 pub const LOG_BATCH_BYTES_MAX: usize = 1 << 20;

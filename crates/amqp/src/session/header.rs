@@ -1,13 +1,14 @@
-//! The two things from a broker that hold tables, of which only what we need is read: tables are passed over whole.
+//! Minimal parsers for `connection.start` and content headers, the two incoming frames that contain
+//! field tables. They read only the fields that we need and never recurse into a table.
 
 use crate::DeliveryLimit;
 
-/// The broker's greeting.
+/// The relevant fields of the broker's `connection.start` method.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Start {
-    /// 0 and 9.
+    /// The major and minor protocol version, expected to be (0, 9).
     pub(super) version: (u8, u8),
-    /// Whether it takes user and password.
+    /// Whether the broker offers SASL PLAIN authentication.
     pub(super) takes_plain: bool,
     /// The delivery limit that means "unlimited" on this broker.
     pub(super) unlimited: DeliveryLimit,
@@ -27,18 +28,19 @@ impl Start {
     }
 }
 
-/// What a message says of itself.
+/// The relevant fields of an AMQP content header.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Header {
-    /// How long its body is.
+    /// The body size in bytes.
     pub(super) size: u64,
-    /// Its `type`.
+    /// The `type` property.
     pub(super) kind: Option<String>,
-    /// Its `message-id`.
+    /// The `message-id` property.
     pub(super) id: Option<String>,
 }
 
-/// The properties in their order on the wire, and how each is read: the first has the highest bit.
+/// The encoding of each message property, in wire order. The first property has the highest flag
+/// bit.
 const PROPERTIES: [Property; 14] = [
     Property::Short, // content-type
     Property::Short, // content-encoding
@@ -66,11 +68,11 @@ enum Property {
 }
 
 impl Header {
-    /// None if there is no size. Properties that are broken are taken for absent: whoever published them does not end
-    /// our connection by it.
+    /// Parses a content header. Returns `None` if it is too short to contain the body size.
+    /// Malformed properties are treated as absent, so that a publisher cannot break our connection.
     pub(super) fn read(payload: &[u8]) -> Option<Self> {
         let mut fields = Fields(payload);
-        // Class and weight.
+        // Skip the class id and the unused weight field.
         fields.take(4)?;
         let size = u64::from_be_bytes(*fields.take(8)?.first_chunk()?);
         let (kind, id) = Self::properties(fields).unwrap_or_default();
@@ -97,7 +99,7 @@ impl Header {
     }
 }
 
-/// What is still to be read.
+/// A cursor over the unread bytes of a frame payload.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
@@ -111,7 +113,7 @@ impl<'a> Fields<'a> {
         self.take(1).map(|taken| taken[0])
     }
 
-    /// A short string.
+    /// Reads a string with a one-byte length prefix.
     fn short(&mut self) -> Option<&'a [u8]> {
         let length = self.byte()?;
         self.take(length.into())
@@ -130,7 +132,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    /// A long string, or a table.
+    /// Reads a string or table with a four-byte length prefix.
     fn long(&mut self) -> Option<&'a [u8]> {
         let length = u32::from_be_bytes(*self.take(4)?.first_chunk()?);
         self.take(length as usize)

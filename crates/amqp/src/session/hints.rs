@@ -1,10 +1,10 @@
-//! What has to be changed where, on Spin.
+//! Spin-specific advice for broker error messages.
 
 use crate::{Hints, Refusal};
 
 use super::Address;
 
-/// What this host calls its settings.
+/// Error advice that refers to the Spin application's variables.
 pub const HINTS: Hints = Hints {
     other_settings: "set the variables `retention`, `inbox_mib` and `log_mib` to the values that \
                      the cluster's other replicas use",
@@ -13,7 +13,7 @@ pub const HINTS: Hints = Hints {
     perhaps_tls: "put a proxy beside it that ends TLS, as stunnel does: TLS is not available inside Spin",
 };
 
-/// Spin did not let the guest connect there.
+/// Builds the error for a connection that Spin's outbound host policy denied.
 pub fn outbound_denied(address: &Address) -> Refusal {
     Refusal::Refused(format!(
         "Spin does not allow this component to connect to {address}; set the variable `broker_address` to that \

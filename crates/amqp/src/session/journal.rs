@@ -1,4 +1,4 @@
-//! Reading the log: a stream, from its first message to a mark that is put at its end when it is opened.
+//! Reads the broker log from its first message up to an end marker published when the read starts.
 
 use crate::{Ack, LOG_MARK, LOG_MARK_BODY, LOG_PREFETCH, LOG_START, LogMark, Logged, Refusal};
 use amq_protocol::protocol::basic::{self, AMQPProperties};
@@ -11,18 +11,19 @@ use super::request::{LOG_TAG, Request};
 use super::writer::table;
 use super::{LOG, LOG_BATCH_BYTES_MAX, LOG_BATCH_MESSAGES_MAX, SUCCESS, Session, SessionEvent, Verdict};
 
-/// How far the log is read.
+/// The progress of reading the broker log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Journal {
     Closed,
-    /// The mark is under way.
+    /// The end marker has been published and awaits its confirm.
     Marking(LogMark),
-    /// `upto` is the last message that came.
+    /// The log is being consumed. `upto` is the tag of the latest delivery.
     Reading {
         mark: LogMark,
         upto: u64,
     },
-    /// The end was found, and the channel is being closed; with the mark of who wants to read once more.
+    /// The end marker was found and the channel is closing. `next` is the marker for another read
+    /// that was requested meanwhile.
     Closing {
         next: Option<LogMark>,
     },
@@ -64,7 +65,7 @@ impl Session {
         }
     }
 
-    /// The log was declared, and is gone.
+    /// Fails the session because the log was deleted after we declared it.
     pub(super) fn on_mark_returned(&mut self) {
         let reason = format!(
             "the broker log {} no longer exists: the end marker published to it was returned",
@@ -74,7 +75,7 @@ impl Session {
     }
 
     pub(super) fn on_logged(&mut self, tag: u64, header: &Header, body: Vec<u8>) {
-        // What comes in while the channel is closed has been asked for in vain.
+        // Ignore deliveries that arrive after the end marker, while the channel is closing.
         let Journal::Reading { mark, .. } = self.journal else { return };
         if matches!(self.phase, Phase::Closing) {
             return;
@@ -83,7 +84,8 @@ impl Session {
         match mark.tell(header.kind.as_deref(), header.id.as_deref()) {
             Logged::Message => self.add_logged(body),
             Logged::ForeignMark => {
-                // Nothing is passed on by which it would be acknowledged.
+                // Acks are normally sent when the host takes a batch. If no batch is queued,
+                // acknowledge the skipped marker now.
                 if !self.events.iter().any(|event| matches!(event, SessionEvent::LogBatch(_))) {
                     self.acknowledge_log();
                 }
@@ -114,7 +116,8 @@ impl Session {
         }
     }
 
-    /// Gives the broker leave to send more, once what it sent has been taken; the stream keeps all.
+    /// Acknowledges the log deliveries once the host has taken all batches, so that the broker
+    /// sends more. Acknowledging does not remove messages from a stream.
     pub(super) fn acknowledge_log(&mut self) {
         let Journal::Reading { upto, .. } = self.journal else { return };
         if upto > 0 && !self.events.iter().any(|event| matches!(event, SessionEvent::LogBatch(_))) {

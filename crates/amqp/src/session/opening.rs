@@ -1,6 +1,7 @@
-//! From the greeting to ready: who we are, what has to be there, and whose the inbox is.
+//! Brings a session from `connection.start` to ready: authentication, queue declarations and inbox
+//! takeover.
 //!
-//! Requests are sent without waiting for each answer, since the way to the broker and back is most of a cold start.
+//! Requests are pipelined, because round trips to the broker dominate a cold start.
 
 use crate::{PREFETCH, Queue, Refusal, TAKE_OVER_MAX, is_of_no_queue, is_of_other_type};
 use amq_protocol::protocol::{AMQPClass, basic, channel, confirm, connection, exchange, queue};
@@ -12,46 +13,46 @@ use super::request::{COMBINER_TAG, INBOX_TAG, Request};
 use super::writer::table;
 use super::{CHANNELS, CONNECTION, CONSUME, FRAME_BYTES_MAX, PUBLISH, Session, SessionEvent, UNASKED, index};
 
-/// How far a session is. Times are on the host's clock.
+/// The lifecycle phase of a session. Times are on the host's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Nothing has come yet.
+    /// Waiting for the broker's `connection.start`.
     Greeting {
         give_up_ms: u64,
     },
-    /// Logging in, and into the vhost.
+    /// Authenticating and opening the vhost.
     Entering {
         give_up_ms: u64,
     },
-    /// Declaring what has to be there.
+    /// Declaring the exchange, queues and bindings.
     Declaring {
         give_up_ms: u64,
     },
-    /// An earlier session has been told to go; waiting for it until then, and looking at this time whether it has gone,
-    /// or now.
+    /// An older session has been asked to release the inbox. We poll the consumer count at
+    /// `poll_ms`, and stop waiting at `until_ms`.
     TakingOver {
         give_up_ms: u64,
         until_ms: u64,
         look_ms: u64,
     },
-    /// Beginning to consume.
+    /// Starting the consumers.
     Consuming {
         give_up_ms: u64,
     },
     Ready,
-    /// We have said that we go.
+    /// We have sent `connection.close` and await the reply.
     Closing,
-    /// The last event has happened.
+    /// The final event has been queued.
     Over,
 }
 
-/// Between two looks at whether an earlier session has gone, in milliseconds.
+/// The interval for polling whether an older session has released the inbox, in milliseconds.
 const LOOK_AGAIN_MS: u64 = 20;
-/// The smallest largest frame that AMQP allows, in bytes.
+/// The lowest `frame_max` that AMQP allows, in bytes.
 const FRAME_BYTES_MIN: usize = 4_096;
 
 impl Phase {
-    /// When the session has to be ready.
+    /// Returns the deadline for becoming ready, or `None` once the handshake is over.
     pub(super) fn give_up_ms(&self) -> Option<u64> {
         match *self {
             Self::Greeting { give_up_ms }
@@ -63,7 +64,7 @@ impl Phase {
         }
     }
 
-    /// When something is due.
+    /// Returns the time of this phase's next timer.
     pub(super) fn next_ms(&self) -> Option<u64> {
         match *self {
             Self::TakingOver { give_up_ms, look_ms, .. } => Some(give_up_ms.min(look_ms)),
@@ -71,7 +72,7 @@ impl Phase {
         }
     }
 
-    /// Whether channels are open, or being opened.
+    /// Returns whether channels are open or being opened.
     pub(super) fn has_channels(&self) -> bool {
         !matches!(self, Self::Greeting { .. } | Self::Entering { .. } | Self::Over)
     }
@@ -109,7 +110,7 @@ impl Session {
         if !matches!(self.phase, Phase::Entering { .. }) {
             return Err(UNASKED);
         }
-        // 0: the broker sets no bound.
+        // A `frame_max` of 0 means that the broker has no limit.
         let theirs = if tune.frame_max == 0 { FRAME_BYTES_MAX } else { tune.frame_max as usize };
         let frame_max = theirs.min(FRAME_BYTES_MAX);
         if frame_max < FRAME_BYTES_MIN {
@@ -128,8 +129,8 @@ impl Session {
         let ours_s = self.opening.address.heartbeat_s.unwrap_or(self.opening.heartbeat_s);
         let heartbeat = self.pulse.agree(ours_s, tune.heartbeat);
         let tune_ok = connection::TuneOk {
-            channel_max: u16::try_from(CHANNELS).expect("they are few"),
-            frame_max: u32::try_from(frame_max).expect("it is at most ours"),
+            channel_max: u16::try_from(CHANNELS).expect("the channel count fits in u16"),
+            frame_max: u32::try_from(frame_max).expect("frame_max is at most FRAME_BYTES_MAX"),
             heartbeat,
         };
         self.writer.method(CONNECTION, AMQPClass::Connection(connection::AMQPMethod::TuneOk(tune_ok)));
@@ -152,7 +153,7 @@ impl Session {
         Ok(())
     }
 
-    /// Asks for all that has to be there.
+    /// Sends the declarations of the exchange, all queues and their bindings.
     fn declare(&mut self) {
         let declare = exchange::Declare {
             exchange: self.opening.names.everyone.as_str().into(),
@@ -172,8 +173,10 @@ impl Session {
         queues
     }
 
-    /// The broker has closed a channel with this code and text. If it did so only because the log is absent, or because a queue exists as
-    /// one of another type, all is declared once more, and that queue as it may have been made. Otherwise false.
+    /// Retries the declarations after the broker closed a channel, and returns whether it did.
+    ///
+    /// Two errors are recoverable: the log does not exist yet, or a queue exists with another type.
+    /// In the second case, that queue is declared with its next candidate arguments.
     pub(super) fn declares_otherwise(&mut self, number: u16, code: u16, said: &str) -> bool {
         let is_declaring = number == CONSUME && matches!(self.phase, Phase::Declaring { .. });
         match self.asked[index(number)].front() {
@@ -188,7 +191,7 @@ impl Session {
             }
             _ => return false,
         }
-        // What was asked after it is not answered.
+        // The broker discards the requests that were pipelined after the failed one.
         self.asked[index(number)].clear();
         let ok = channel::AMQPMethod::CloseOk(channel::CloseOk {});
         self.writer.method(number, AMQPClass::Channel(ok));
@@ -197,7 +200,8 @@ impl Session {
         true
     }
 
-    /// Whether the broker had no log when this session began; true once.
+    /// Returns whether the broker log was missing when this session connected, and clears that
+    /// flag.
     pub fn take_absent_log(&mut self) -> bool {
         std::mem::take(&mut self.log_was_absent)
     }
@@ -249,7 +253,7 @@ impl Session {
         prefetch: u16,
         arguments: FieldTable,
     ) {
-        // It holds for the consumers that are made from now on, each.
+        // With `global: false`, the limit applies separately to each consumer created afterwards.
         let qos = basic::Qos { prefetch_count: prefetch, global: false };
         self.ask(number, Request::Prefetch, AMQPClass::Basic(basic::AMQPMethod::Qos(qos)));
         let consume =
@@ -257,7 +261,7 @@ impl Session {
         self.ask(number, Request::Consume(tag), AMQPClass::Basic(basic::AMQPMethod::Consume(consume)));
     }
 
-    /// The broker has answered a request.
+    /// Handles the broker's reply to a pending request.
     pub(super) fn on_reply(&mut self, request: &Request, reply: &AMQPClass) {
         match (request, reply) {
             (Request::Consume(tag), _) => self.on_consuming(tag),
@@ -277,7 +281,7 @@ impl Session {
         }
     }
 
-    /// Takes the next step once all that was asked has been answered.
+    /// Moves to the next handshake phase once all pending requests have their replies.
     pub(super) fn go_on_opening(&mut self) {
         if self.asked.iter().any(|asked| !asked.is_empty()) {
             return;
@@ -286,7 +290,7 @@ impl Session {
             Phase::Declaring { give_up_ms } if self.inbox_consumers == 0 => self.begin_to_consume(give_up_ms),
             Phase::Declaring { give_up_ms } => {
                 self.outbox.take_over(&self.inbox, &self.opening.birth, &mut self.writer);
-                let wait_ms = u64::try_from(TAKE_OVER_MAX.as_millis()).expect("it is short");
+                let wait_ms = u64::try_from(TAKE_OVER_MAX.as_millis()).expect("the timeout fits in u64");
                 let until_ms = self.now_ms + wait_ms;
                 self.phase = Phase::TakingOver { give_up_ms, until_ms, look_ms: self.now_ms + LOOK_AGAIN_MS };
             }
@@ -299,7 +303,8 @@ impl Session {
             }
             Phase::Consuming { .. } => {
                 self.phase = Phase::Ready;
-                // Before what one consumer may have brought already while the other was still being made.
+                // `Ready` must come first, although one consumer may have delivered messages while
+                // the other was still starting.
                 self.events.push_front(SessionEvent::Ready { backlog: self.backlog, servers: self.servers });
                 self.write_frames();
             }
@@ -321,11 +326,12 @@ impl Session {
     }
 }
 
-/// What the broker shows of a connection to its operators, and what we know of its extensions.
+/// Builds the client properties: the name shown to broker operators, and the protocol extensions
+/// that we support.
 fn about_us(cluster: &str) -> FieldTable {
     let mut capabilities = FieldTable::default();
     for capability in [
-        // Otherwise a wrong password is told by an end of the socket.
+        // Without this capability, the broker reports a wrong password by just closing the socket.
         "authentication_failure_close",
         "basic.nack",
         "connection.blocked",

@@ -1,4 +1,4 @@
-//! What is published, and what became of it.
+//! Publishes frames and matches the broker's confirms and returns to them.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -8,38 +8,39 @@ use amq_protocol::protocol::basic::{AMQPProperties, Publish};
 use super::writer::Writer;
 use super::{Frame, PUBLISH, Verdict};
 
-/// The frames of a session that wait or are under way, in the order in which they were given. Outcomes are told in that
-/// order too.
+/// The frames of a session that are queued or awaiting a confirm. Outcomes are reported in publish
+/// order.
 #[derive(Debug)]
 pub(super) struct Outbox {
-    /// Not written yet: the session is not ready, or the broker asked to wait.
+    /// Frames not written yet, because the session is not ready or the broker blocks publishing.
     waiting: VecDeque<Waiting>,
-    /// Their numbers ascend.
+    /// Frames awaiting an outcome, ordered by sequence number.
     under_way: VecDeque<UnderWay>,
-    /// What was written last. The broker numbers what comes over a channel that confirms: 1, 2, ….
+    /// The sequence number of the last message written. In confirm mode, the broker numbers a
+    /// channel's messages from 1.
     last: u64,
-    /// Numbers of those under way that came back.
+    /// The sequence numbers of in-flight messages that the broker returned as unroutable.
     returned: BTreeSet<u64>,
 }
 
 #[derive(Debug)]
 struct Waiting {
     id: u64,
-    /// None: there is no such place.
+    /// `None` if the destination cannot exist, which makes the frame unroutable.
     publication: Option<Publication>,
     body: Vec<u8>,
 }
 
 #[derive(Debug)]
 struct UnderWay {
-    /// None: it is not a frame of the host's.
+    /// The host's frame id, or `None` for an internal takeover message.
     id: Option<u64>,
-    /// What is not written has that of the one before.
+    /// The confirm sequence number. A frame that was never written reuses its predecessor's number.
     number: u64,
     verdict: Option<Verdict>,
 }
 
-/// What AMQP has room for in a name. The contract's are far shorter.
+/// The maximum length of an AMQP queue name. Valid replica names are much shorter.
 const NAME_BYTES_MAX: usize = 255;
 
 impl Outbox {
@@ -47,7 +48,7 @@ impl Outbox {
         Self { waiting: VecDeque::new(), under_way: VecDeque::new(), last: 0, returned: BTreeSet::new() }
     }
 
-    /// Takes a frame, to be written by [`Outbox::write`].
+    /// Queues a frame for [`Outbox::write`].
     pub(super) fn push(&mut self, frame: Frame<'_>, names: &Names, logged: bool) {
         let publication = match frame.route {
             Route::One(name) if names.inbox(name).len() > NAME_BYTES_MAX => None,
@@ -56,7 +57,7 @@ impl Outbox {
         self.waiting.push_back(Waiting { id: frame.id, publication, body: frame.body });
     }
 
-    /// Writes all that waits.
+    /// Encodes all queued frames into `writer`.
     pub(super) fn write(&mut self, writer: &mut Writer) {
         while let Some(Waiting { id, publication, body }) = self.waiting.pop_front() {
             let Some(publication) = publication else {
@@ -70,7 +71,7 @@ impl Outbox {
                 properties = properties.with_expiration(ms.to_string().into());
             }
             if publication.mandatory {
-                // By it one that is returned is known.
+                // A `basic.return` has no sequence number, so carry it in the message id.
                 properties = properties.with_message_id(number.to_string().into());
             }
             let publish = Publish {
@@ -83,7 +84,7 @@ impl Outbox {
         }
     }
 
-    /// Tells an earlier session of this inbox to go.
+    /// Publishes a takeover message that asks an older session to release the inbox.
     pub(super) fn take_over(&mut self, inbox: &str, birth: &Birth, writer: &mut Writer) {
         let properties = AMQPProperties::default()
             .with_type(TAKE_OVER.into())
@@ -100,7 +101,8 @@ impl Outbox {
         self.last
     }
 
-    /// The broker has answered for this number, or for all up to it; 0 with `multiple`: for all.
+    /// Records the broker's ack or nack for `number`, or for all numbers up to it if `multiple` is
+    /// set. Number 0 with `multiple` covers all frames.
     pub(super) fn confirm(&mut self, number: u64, multiple: bool, verdict: Verdict) {
         let upto = if number == 0 && multiple { self.last } else { number };
         let from = if multiple { 0 } else { self.under_way.partition_point(|frame| frame.number < upto) };
@@ -112,18 +114,19 @@ impl Outbox {
         }
     }
 
-    /// A message came back, of this `message-id`. The broker confirms it afterwards.
+    /// Records that the broker returned the message with this `message-id`. Its confirm follows.
     pub(super) fn note_returned(&mut self, id: Option<&str>) {
         let number = id.and_then(|id| id.parse().ok());
         let oldest = self.under_way.front().map_or(self.last + 1, |frame| frame.number);
         self.returned.extend(number.filter(|number| (oldest..=self.last).contains(number)));
     }
 
-    /// Outcomes that have come, in order.
+    /// Takes the known outcomes in publish order, stopping at the first frame without one.
     pub(super) fn settled(&mut self) -> Vec<(u64, Verdict)> {
         let mut settled = Vec::new();
         while let Some(UnderWay { id, number, verdict: Some(verdict) }) = self.under_way.front() {
-            // One that was not written has the number of one that is settled already.
+            // An unwritten frame shares its predecessor's number, but the predecessor has already
+            // removed that number from `returned`.
             let verdict = if self.returned.remove(number) { Verdict::Unroutable } else { *verdict };
             settled.extend(id.map(|id| (id, verdict)));
             self.under_way.pop_front();
@@ -131,12 +134,12 @@ impl Outbox {
         settled
     }
 
-    /// How many frames are not settled.
+    /// Returns the number of the host's frames whose outcome has not been reported.
     pub(super) fn len(&self) -> usize {
         self.waiting.len() + self.under_way.iter().filter(|frame| frame.id.is_some()).count()
     }
 
-    /// Gives up all that is not settled.
+    /// Removes all unsettled frames and returns their ids.
     pub(super) fn give_up(&mut self) -> Vec<u64> {
         self.returned.clear();
         let under_way = self.under_way.drain(..).filter_map(|frame| frame.id);
@@ -148,7 +151,8 @@ impl Outbox {
 mod tests {
     use super::*;
 
-    /// Those of `anyone` may be returned; `log` is nowhere.
+    /// Returns an outbox that has written one frame per route, with ids from 10. The log is
+    /// disabled, so `Route::Log` is unroutable.
     fn outbox(routes: &[Route<&str>]) -> Outbox {
         let names = Names::new("c").expect("it is a name");
         let mut outbox = Outbox::new();
@@ -181,7 +185,7 @@ mod tests {
         assert_eq!(outbox.settled(), told);
         outbox.confirm(0, true, Verdict::Failed);
         assert_eq!(outbox.settled(), [(13, Verdict::Failed), (14, Verdict::Failed)]);
-        // What was never sent is confirmed to no effect.
+        // Confirms for numbers that were never sent have no effect.
         outbox.confirm(99, true, Verdict::Confirmed);
         outbox.confirm(99, false, Verdict::Confirmed);
         assert_eq!(outbox.settled(), []);

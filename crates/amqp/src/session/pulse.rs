@@ -1,21 +1,22 @@
-//! Signs of life, ours and the broker's.
+//! AMQP heartbeat timers: when to send a heartbeat, and when to consider the broker dead.
 
-/// When something was heard and said last. All times are in milliseconds of the clock that the host tells.
+/// The times at which data was last received and sent, in milliseconds on the host's clock.
 #[derive(Debug)]
 pub(super) struct Pulse {
-    /// How often each side shows that it lives; 0: neither does.
+    /// The negotiated heartbeat interval, or 0 if heartbeats are disabled.
     interval_ms: u64,
     heard_ms: u64,
     said_ms: u64,
 }
 
 impl Pulse {
-    /// Off, until an interval is agreed on.
+    /// Creates the timers. Heartbeats are disabled until an interval is negotiated.
     pub(super) fn new(now_ms: u64) -> Self {
         Self { interval_ms: 0, heard_ms: now_ms, said_ms: now_ms }
     }
 
-    /// The interval in seconds that holds: the shorter wish. There is none only if neither side wishes one.
+    /// Negotiates the interval in seconds, as the shorter non-zero proposal. Heartbeats are
+    /// disabled only if both sides propose 0.
     pub(super) fn agree(&mut self, ours_s: u16, theirs_s: u16) -> u16 {
         let agreed_s = if ours_s == 0 || theirs_s == 0 { ours_s.max(theirs_s) } else { ours_s.min(theirs_s) };
         self.interval_ms = u64::from(agreed_s) * 1_000;
@@ -30,17 +31,17 @@ impl Pulse {
         self.said_ms = now_ms;
     }
 
-    /// Whether we were silent for half an interval: the other half is for the way.
+    /// Returns whether a heartbeat is due. It is sent after half an interval, to allow for latency.
     pub(super) fn is_due(&self, now_ms: u64) -> bool {
         self.interval_ms > 0 && now_ms >= self.said_ms + self.interval_ms / 2
     }
 
-    /// Whether the broker was silent for two intervals.
+    /// Returns whether the broker has been silent for two intervals.
     pub(super) fn is_lost(&self, now_ms: u64) -> bool {
         self.interval_ms > 0 && now_ms >= self.heard_ms + self.interval_ms * 2
     }
 
-    /// When either will be so.
+    /// Returns the next time at which a heartbeat is due or the broker times out.
     pub(super) fn next_ms(&self) -> Option<u64> {
         let next = (self.said_ms + self.interval_ms / 2).min(self.heard_ms + self.interval_ms * 2);
         (self.interval_ms > 0).then_some(next)

@@ -1,28 +1,30 @@
-//! Cutting what comes from the socket into AMQP's frames. Any bytes give frames or a fault, whichever way they are cut.
+//! Splits the socket's byte stream into AMQP frames. Any input yields frames or a protocol error,
+//! however it is chunked.
 
 use amq_protocol::protocol::{AMQPClass, parse_class};
 
 use super::header::{Header, Start};
 
-/// A frame from the broker, of those that a client may get.
+/// An AMQP frame received from the broker. The `u16` is the channel number.
 #[derive(Debug, PartialEq)]
 pub(super) enum Incoming {
-    /// The broker's greeting.
+    /// The `connection.start` method.
     Start(Start),
     /// Any other method.
     Method(u16, AMQPClass),
-    /// What a message is.
+    /// The content header of a message.
     Header(u16, Header),
-    /// A piece of it.
+    /// A fragment of a message body.
     Body(u16, Vec<u8>),
     Heartbeat,
 }
 
-/// What is no AMQP, or none that we know. Nothing can be read after it.
+/// A protocol violation or an unsupported frame. The stream cannot be read any further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Fault(pub(super) &'static str);
 
-/// Type, channel and size before the payload, and a mark after it.
+/// The size of a frame header (type, channel and payload size). A frame-end byte follows the
+/// payload.
 const BEFORE: usize = 7;
 pub(super) const AROUND: usize = BEFORE + 1;
 pub(super) const END: u8 = 0xCE;
@@ -32,11 +34,11 @@ const HEADER: u8 = 2;
 const BODY: u8 = 3;
 const HEARTBEAT: u8 = 8;
 
-/// Connection.start, which holds a table: it is not read by the codec, whose parser calls itself for each table in a
-/// table, and so would be led past the end of the stack.
+/// The class and method id of `connection.start`. We parse this method ourselves, because the codec
+/// recurses into nested tables and could overflow the stack.
 const START: (u16, u16) = (10, 10);
 
-/// The methods that a broker sends to who behaves like us. None of them holds a table.
+/// The other methods that a broker may send to this client. None of them contains a table.
 const METHODS: [(u16, u16); 23] = [
     (10, 30),  // connection.tune
     (10, 41),  // connection.open-ok
@@ -63,18 +65,18 @@ const METHODS: [(u16, u16); 23] = [
     (85, 11),  // confirm.select-ok
 ];
 
-/// Cuts bytes into frames.
+/// An incremental decoder of AMQP frames.
 #[derive(Debug)]
 pub(super) struct Reader {
-    /// What has come and is not read; less than a frame after each [`Reader::next`] that gave none.
+    /// Received bytes. After [`Reader::next`] returns `None`, less than one frame is unread.
     heard: Vec<u8>,
-    /// Where in `heard` the next frame begins.
+    /// The offset of the next frame in `buffer`.
     at: usize,
     frame_max: usize,
 }
 
 impl Reader {
-    /// Frames larger than this, in bytes with what is around them, are faults.
+    /// Creates a decoder that rejects frames larger than `frame_max` bytes, including framing.
     pub(super) fn new(frame_max: usize) -> Self {
         Self { heard: Vec::new(), at: 0, frame_max }
     }
@@ -83,19 +85,19 @@ impl Reader {
         self.frame_max = frame_max;
     }
 
-    /// Takes in bytes. [`Reader::next`] is to be called until it gives none.
+    /// Appends received bytes. Call [`Reader::next`] afterwards until it returns `None`.
     pub(super) fn take_in(&mut self, bytes: &[u8]) {
         self.heard.drain(..self.at);
         self.at = 0;
         self.heard.extend_from_slice(bytes);
     }
 
-    /// The next frame; none if more bytes are needed for it.
+    /// Decodes the next frame. Returns `None` if more bytes are needed.
     pub(super) fn next(&mut self) -> Result<Option<Incoming>, Fault> {
         let rest = &self.heard[self.at..];
         let [kind, channel @ .., s0, s1, s2, s3] = match rest.first_chunk::<BEFORE>() {
             Some(before) => *before,
-            // Whoever sends something else need not send as much.
+            // Check the first byte early, because a non-AMQP server may never send a full header.
             None => match rest.first() {
                 Some(&kind) if !matches!(kind, METHOD | HEADER | BODY | HEARTBEAT) => return Err(NO_FRAME),
                 Some(_) | None => return Ok(None),

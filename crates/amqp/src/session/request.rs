@@ -1,31 +1,33 @@
-//! What the broker was asked, and how it is told when it refuses.
+//! Pending requests to the broker: matches replies to them and describes them in error messages.
 
 use crate::Names;
 use amq_protocol::protocol::{AMQPClass, basic, channel, confirm, exchange, queue};
 
-/// What a consumer is called on its channel.
+/// The consumer tag for the inbox. Tags identify consumers within a channel.
 pub(super) const INBOX_TAG: &str = "inbox";
 pub(super) const COMBINER_TAG: &str = "combiner";
 pub(super) const ANYONE_TAG: &str = "anyone";
 pub(super) const LOG_TAG: &str = "log";
 
-/// A request that the broker answers. Over one channel it works them off in order; but what a queue has a part in, as a
-/// consumer, is answered when the queue has done it, after other things perhaps.
+/// A request that awaits a reply from the broker.
+///
+/// The broker processes a channel's requests in order, but replies that involve a queue process,
+/// such as `consume-ok`, may arrive after later replies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Request {
     OpenChannel,
     DeclareExchange,
-    /// This queue.
+    /// Declares the named queue.
     Declare(String),
-    /// This queue to the exchange.
+    /// Binds the named queue to the exchange.
     Bind(String),
     Confirms,
     Prefetch,
-    /// Whether the log exists.
+    /// Checks whether the broker log exists.
     FindLog,
-    /// How many consume the inbox still.
+    /// Polls the inbox's consumer count during a takeover.
     Look,
-    /// For the consumer of this tag.
+    /// Starts the consumer with this tag.
     Consume(&'static str),
     Cancel(&'static str),
     DeleteInbox,
@@ -33,7 +35,7 @@ pub(super) enum Request {
 }
 
 impl Request {
-    /// As in "declaring the queue x".
+    /// Describes the request for an error message, such as "declaring the queue x".
     pub(super) fn doing(&self, names: &Names, inbox: &str) -> String {
         match self {
             Self::OpenChannel => "opening a channel".to_owned(),
@@ -50,7 +52,7 @@ impl Request {
         }
     }
 
-    /// Whether this is an answer to it.
+    /// Returns whether `reply` is the reply to this request.
     pub(super) fn is_answered_by(&self, reply: &AMQPClass) -> bool {
         match (self, reply) {
             (Self::OpenChannel, AMQPClass::Channel(channel::AMQPMethod::OpenOk(_)))
@@ -71,7 +73,7 @@ impl Request {
     }
 }
 
-/// Which queue the consumer of this tag consumes.
+/// Returns the name of the queue that the consumer with this tag reads.
 pub(super) fn queue_of<'a>(tag: &str, names: &'a Names, inbox: &'a str) -> &'a str {
     match tag {
         COMBINER_TAG => &names.combiner,

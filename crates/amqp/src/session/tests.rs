@@ -1,4 +1,4 @@
-//! Whole sessions, fed by hand with what a broker sends, in every cut, and with what none would.
+//! Tests that feed a session with scripted broker output, split at arbitrary points or corrupted.
 
 mod frames;
 
@@ -39,7 +39,7 @@ fn ready() -> Session {
     session
 }
 
-/// What is written, as frames.
+/// Takes the session's outgoing bytes and decodes them into frames.
 fn sent(session: &mut Session) -> Vec<AMQPFrame> {
     let bytes = session.outgoing();
     let (mut rest, mut frames) = (bytes.as_slice(), Vec::new());
@@ -60,7 +60,8 @@ fn frame(id: u64, route: Route<&str>, body: &[u8]) -> Frame<'static> {
     Frame { id, route, body: body.to_vec(), ttl_ms: None }
 }
 
-/// A conversation with a bit of everything, and what is to come of it.
+/// Returns broker output that exercises most frame types, and the non-delivery events that it
+/// should produce.
 fn conversation() -> (Vec<u8>, Vec<SessionEvent>) {
     let long: Vec<u8> = (0..2_500_u32).map(|number| number.to_le_bytes()[0]).collect();
     let bytes = [
@@ -84,7 +85,8 @@ fn conversation() -> (Vec<u8>, Vec<SessionEvent>) {
     (bytes, events)
 }
 
-/// Plays it, and gives the events: deliveries apart, since they are worth nothing after the end.
+/// Feeds `pieces` to a new session and returns its events. Deliveries are returned separately,
+/// because the session discards those not taken before it ends.
 fn play(pieces: &[&[u8]]) -> (Vec<SessionEvent>, Vec<Delivery>) {
     let mut session = Session::new(opening(), 0);
     for id in 1..=3 {
@@ -125,7 +127,7 @@ fn every_cut_of_a_conversation_is_understood_alike() {
 #[test]
 fn no_bytes_panic() {
     let (bytes, _) = conversation();
-    // Any stream of numbers will do.
+    // A fixed-seed xorshift generator is enough for fuzzing.
     let mut state = 0x2545_F491_4F6C_DD1D_u64;
     let mut random = || {
         state ^= state << 13;
@@ -149,12 +151,12 @@ fn no_bytes_panic() {
     }
 }
 
-/// A table in a table, so often.
+/// Encodes a field table nested `depth` levels deep.
 fn nested(depth: usize) -> Vec<u8> {
     let mut table = Vec::new();
     for _ in 0..depth {
         let mut outer = vec![1, b'k', b'F'];
-        outer.extend(u32::try_from(table.len()).expect("it is short").to_be_bytes());
+        outer.extend(u32::try_from(table.len()).expect("the length fits in u32").to_be_bytes());
         outer.extend(table);
         table = outer;
     }
@@ -164,7 +166,7 @@ fn nested(depth: usize) -> Vec<u8> {
 fn raw(kind: u8, channel: u16, payload: &[u8]) -> Vec<u8> {
     let mut bytes = vec![kind];
     bytes.extend(channel.to_be_bytes());
-    bytes.extend(u32::try_from(payload.len()).expect("it is short").to_be_bytes());
+    bytes.extend(u32::try_from(payload.len()).expect("the length fits in u32").to_be_bytes());
     bytes.extend(payload);
     bytes.push(0xCE);
     bytes
@@ -173,7 +175,7 @@ fn raw(kind: u8, channel: u16, payload: &[u8]) -> Vec<u8> {
 #[test]
 fn tables_in_tables_do_not_exhaust_the_stack() {
     let table = nested(15_000);
-    let length = u32::try_from(table.len()).expect("it is short").to_be_bytes();
+    let length = u32::try_from(table.len()).expect("the length fits in u32").to_be_bytes();
     let mut payload = vec![0, 10, 0, 10, 0, 9];
     payload.extend(length);
     payload.extend(&table);
@@ -186,7 +188,7 @@ fn tables_in_tables_do_not_exhaust_the_stack() {
     session.take_in(&[tune(128 << 10, 0), open_ok(), declared(0, 0, 0), both_consuming()].concat(), 0);
     assert_eq!(events(&mut session), [SessionEvent::Ready { backlog: 0, servers: 0 }]);
 
-    // The headers of a message, before what we read of it.
+    // Put the nested table in a message's `headers`, which precede the `message-id` that we parse.
     let mut payload = vec![0, 60, 0, 0];
     payload.extend(1_u64.to_be_bytes());
     payload.extend((1_u16 << 13 | 1 << 7).to_be_bytes());
@@ -208,7 +210,7 @@ fn what_is_larger_than_agreed_is_a_fault_before_it_has_come() {
     let told = events(&mut session);
     assert!(matches!(told.as_slice(), [SessionEvent::Broken(reason)] if reason.contains("exceeds")), "{told:?}");
 
-    // A header may promise anything: nothing is set aside for it.
+    // A header may declare any body size, because no memory is reserved for it.
     let mut session = ready();
     let deliver = basic::Deliver { consumer_tag: "inbox".into(), delivery_tag: 1, ..Default::default() };
     session.take_in(&method(CONSUME, AMQPClass::Basic(Basic::Deliver(deliver))), 0);
@@ -247,7 +249,7 @@ fn what_waits_is_published_when_ready_and_cut_to_the_broker_s_frames() {
     session.take_in(&until_ready(), 0);
     let frames = sent(&mut session);
     let at = frames.iter().position(|it| matches!(it, AMQPFrame::Header(PUBLISH, ..))).expect("it is published");
-    let AMQPFrame::Header(_, _, header) = &frames[at] else { panic!("it is one") };
+    let AMQPFrame::Header(_, _, header) = &frames[at] else { panic!("expected a header frame") };
     assert_eq!(header.body_size, 10_000);
     assert_eq!(header.properties.delivery_mode(), &Some(2));
     let pieces: Vec<&Vec<u8>> = frames[at + 1..]
@@ -257,8 +259,8 @@ fn what_waits_is_published_when_ready_and_cut_to_the_broker_s_frames() {
     assert_eq!(pieces.len(), 3);
     assert!(pieces.iter().all(|piece| piece.len() <= 4_096 - AROUND));
     assert_eq!(pieces.into_iter().flatten().copied().collect::<Vec<u8>>(), body);
-    // An empty one has no pieces, and its number since it may come back.
-    let Some(AMQPFrame::Header(_, _, last)) = frames.last() else { panic!("an empty one ends with its header") };
+    // An empty message has no body frames. It is mandatory, so its id is its sequence number.
+    let Some(AMQPFrame::Header(_, _, last)) = frames.last() else { panic!("expected a header frame last") };
     assert_eq!(last.properties.message_id().as_ref().map(|id| id.as_str()), Some("2"));
     assert_eq!(session.in_flight(), 2);
     session.take_in(&acked(PUBLISH, 2, true), 0);
@@ -292,7 +294,7 @@ fn the_password_is_told_to_nobody_but_the_broker() {
     let told = events(&mut session);
     let [SessionEvent::Refused(reason)] = told.as_slice() else { panic!("{told:?}") };
     assert!(reason.contains("`broker`") && reason.contains("user u") && !reason.contains("s3cret"), "{reason}");
-    assert_eq!(sent(&mut session).len(), 1, "it is answered");
+    assert_eq!(sent(&mut session).len(), 1, "close-ok is sent");
 }
 
 #[test]
@@ -360,7 +362,8 @@ fn a_log_that_is_absent_is_made_and_told_once() {
 fn a_consumer_may_deliver_while_another_is_made() {
     let mut session = Session::new(opening(), 0);
     session.take_in(&[start(), tune(0, 0), open_ok(), declared(3, 0, 2)].concat(), 0);
-    // The broker answers for a consumer when its queue has it.
+    // The broker sends `consume-ok` once the queue has registered the consumer, so replies can be
+    // reordered.
     let qos_ok = || method(CONSUME, AMQPClass::Basic(Basic::QosOk(basic::QosOk {})));
     let consume_ok = |tag: &str| {
         let ok = basic::ConsumeOk { consumer_tag: tag.into() };
@@ -386,11 +389,11 @@ fn a_later_session_takes_the_inbox_over() {
         _ => None,
     });
     assert_eq!(id.as_deref(), Some("1000-5"));
-    // It looks again and again, and not without an end.
+    // The session polls the consumer count repeatedly until the takeover timeout.
     let mut now_ms = 100;
     let mut looks = 0;
     loop {
-        now_ms = session.next_tick_ms().expect("it waits").max(now_ms);
+        now_ms = session.next_tick_ms().expect("a timer is pending").max(now_ms);
         session.tick(now_ms);
         let frames = sent(&mut session);
         if !frames.iter().any(|it| matches!(it, AMQPFrame::Method(_, AMQPClass::Queue(_)))) {
@@ -399,11 +402,11 @@ fn a_later_session_takes_the_inbox_over() {
         looks += 1;
         session.take_in(&declare_ok("dayfly.c.node.a", 7, 1), now_ms);
     }
-    assert!(now_ms >= 1_100 && looks > 10, "{looks} looks until {now_ms} ms");
+    assert!(now_ms >= 1_100 && looks > 10, "{looks} polls until {now_ms} ms");
     session.take_in(&both_consuming(), now_ms);
     assert_eq!(events(&mut session), [SessionEvent::Ready { backlog: 7, servers: 0 }]);
 
-    // And gives it up to one that is later still.
+    // The session ignores a takeover from an older session, but yields to a newer one.
     let told = |id: &str| AMQPProperties::default().with_type("dayfly.take-over".into()).with_message_id(id.into());
     session.take_in(&delivery(CONSUME, "inbox", 1, told("1000-4"), b"x"), now_ms);
     assert_eq!(events(&mut session), []);
@@ -435,14 +438,14 @@ fn what_was_not_passed_on_of_anyone_goes_back() {
     assert_eq!(nacked, [3, 4]);
     let rest = events(&mut session);
     assert!(matches!(rest.as_slice(), [SessionEvent::Delivered(Delivery { tag: 2, .. })]), "{rest:?}");
-    // What is not known is passed over: the broker would end the channel.
+    // Unknown tags are ignored, since acknowledging one would make the broker close the channel.
     session.acknowledge(&[1, 2, 99]);
     let ack = basic::Ack { delivery_tag: 2, multiple: true };
-    assert_eq!(session.outgoing(), b"", "it waits for something to go with");
-    let due_ms = session.next_tick_ms().expect("it does not wait for ever");
+    assert_eq!(session.outgoing(), b"", "the ack is deferred");
+    let due_ms = session.next_tick_ms().expect("the ack has a deadline");
     session.tick(due_ms);
     assert_eq!(sent(&mut session), [AMQPFrame::Method(CONSUME, AMQPClass::Basic(Basic::Ack(ack)))]);
-    // It is begun again only after its end.
+    // The consumer restarts only after the broker has confirmed its cancellation.
     session.serve_anyone(true);
     assert_eq!(session.outgoing(), b"");
     let ok = basic::CancelOk { consumer_tag: "anyone".into() };
@@ -524,7 +527,7 @@ fn the_log_is_read_in_batches_to_its_mark() {
     session.take_in(&delivery(LOG, "log", 301, mark(LOG_RANDOM), b"end"), 0);
     session.take_in(&delivery(LOG, "log", 302, none(), b"later"), 0);
     assert_eq!(events(&mut session), [SessionEvent::LogEnd]);
-    // Once more, as soon as the first has ended.
+    // A second read starts as soon as the first read's channel has closed.
     session.outgoing();
     session.read_log(LOG_RANDOM);
     assert_eq!(session.outgoing(), b"");
@@ -548,7 +551,7 @@ fn an_end_in_good_order() {
     assert_eq!(events(&mut session), []);
 }
 
-/// Else the system would hold the frame back until the broker's has acknowledged the small segment before it.
+/// If the ack were sent alone, Nagle's algorithm would delay the frame that follows it.
 #[test]
 fn an_acknowledgement_goes_with_the_next_frame_and_before_it() {
     let mut session = ready();

@@ -1,4 +1,4 @@
-//! What is to be written to the socket.
+//! Encodes outgoing AMQP frames into a buffer for the socket.
 
 use crate::Argument;
 use amq_protocol::frame::{AMQPContentHeader, AMQPFrame, ProtocolVersion, WriteContext, gen_frame};
@@ -8,17 +8,18 @@ use amq_protocol::types::{AMQPValue, FieldTable};
 
 use super::reader::{AROUND, END};
 
-/// The class of messages.
+/// The AMQP class id of `basic`.
 const BASIC: u16 = 60;
 const BODY: u8 = 3;
 
-/// Frames as bytes, in order.
+/// The output buffer of encoded frames.
 #[derive(Debug)]
 pub(super) struct Writer {
     bytes: Vec<u8>,
-    /// What may wait for other frames to go out with it. Empty while there are others.
+    /// Encoded frames that are held back until another frame is written. Empty whenever `bytes` is
+    /// not.
     patient: Vec<u8>,
-    /// The largest frame, in bytes with what is around it.
+    /// The maximum frame size in bytes, including framing.
     frame_max: usize,
 }
 
@@ -31,17 +32,18 @@ impl Writer {
         self.frame_max = frame_max;
     }
 
-    /// What has not been taken yet.
+    /// Takes the bytes that are ready to be written.
     pub(super) fn take(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.bytes)
     }
 
-    /// Whether nothing is to be written now.
+    /// Returns whether no bytes are ready to be written. Deferred frames do not count.
     pub(super) fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// A method that may wait for other frames. Gives whether it does.
+    /// Encodes a method and defers it if no other output is pending. Returns whether it was
+    /// deferred.
     pub(super) fn patient_method(&mut self, channel: u16, class: AMQPClass) -> bool {
         let is_alone = self.bytes.is_empty();
         self.method(channel, class);
@@ -51,14 +53,14 @@ impl Writer {
         is_alone
     }
 
-    /// What waited is to be written now.
+    /// Makes the deferred frames ready to be written.
     pub(super) fn release(&mut self) {
         if self.bytes.is_empty() {
             self.bytes = std::mem::take(&mut self.patient);
         }
     }
 
-    /// Begins a conversation.
+    /// Writes the protocol header that opens a connection.
     pub(super) fn greet(&mut self) {
         self.frame(&AMQPFrame::ProtocolHeader(ProtocolVersion::amqp_0_9_1()));
     }
@@ -71,13 +73,13 @@ impl Writer {
         self.frame(&AMQPFrame::Heartbeat(0));
     }
 
-    /// A message, its body in as many pieces as needed.
+    /// Encodes a `basic.publish` with its header, splitting the body into as many frames as needed.
     pub(super) fn message(&mut self, channel: u16, publish: basic::Publish, properties: AMQPProperties, body: &[u8]) {
         self.method(channel, AMQPClass::Basic(basic::AMQPMethod::Publish(publish)));
         let header = AMQPContentHeader { class_id: BASIC, body_size: body.len() as u64, properties };
         self.frame(&AMQPFrame::Header(channel, BASIC, Box::new(header)));
         self.bytes.reserve(body.len() + AROUND);
-        // By hand, since the codec would have each piece copied first.
+        // Encode body frames manually, because the codec would need a copy of each fragment.
         for piece in body.chunks(self.frame_max - AROUND) {
             let size = u32::try_from(piece.len()).expect("a frame's size has 32 bits");
             self.bytes.push(BODY);
@@ -89,15 +91,16 @@ impl Writer {
     }
 
     fn frame(&mut self, frame: &AMQPFrame) {
-        // In order: what is said of some messages may hold for all before them.
+        // Deferred frames go first to preserve order, since a cumulative ack covers all earlier
+        // tags.
         self.release();
         let so_far = std::mem::take(&mut self.bytes);
-        let written = gen_frame(frame)(WriteContext::from(so_far)).expect("memory takes all that is written");
+        let written = gen_frame(frame)(WriteContext::from(so_far)).expect("writing to a Vec cannot fail");
         self.bytes = written.into_inner().0;
     }
 }
 
-/// Arguments as the codec has them.
+/// Converts arguments to the codec's field table.
 pub(super) fn table(arguments: &[(&'static str, Argument)]) -> FieldTable {
     let mut table = FieldTable::default();
     for (key, argument) in arguments {

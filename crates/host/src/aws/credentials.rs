@@ -1,4 +1,4 @@
-//! Who asks AWS: the environment, or the file of shared credentials.
+//! Loads AWS credentials from the environment or the shared credentials file.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -8,34 +8,36 @@ const NONE: &str = "no AWS credentials found: set AWS_ACCESS_KEY_ID and AWS_SECR
      a key pair in ~/.aws/credentials. Container and instance roles, single sign-on and credential_process are not \
      supported directly; export a key pair from them with eval \"$(aws configure export-credentials --format env)\"";
 
-/// A key pair of AWS.
+/// An AWS access key, with an optional session token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// Names the pair.
+    /// The public identifier of the key.
     pub access_key_id: String,
-    /// Signs requests.
+    /// The secret that signs requests.
     pub secret_access_key: String,
-    /// Belongs to temporary key pairs.
+    /// The session token, present only for temporary credentials.
     pub session_token: Option<String>,
 }
 
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The rest is secret.
+        // Omit the secret key and the session token.
         f.debug_struct("Credentials").field("access_key_id", &self.access_key_id).finish_non_exhaustive()
     }
 }
 
 impl Credentials {
-    /// For emulators, which look at no signature.
+    /// Returns dummy credentials for emulators, which do not verify signatures.
     pub fn of_nobody() -> Self {
         Self { access_key_id: "emulator".to_owned(), secret_access_key: "emulator".to_owned(), session_token: None }
     }
 
-    /// Looks them up, as AWS's own tools do: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`; without
-    /// those the profile that `AWS_PROFILE` names, or `default`, of the file at `AWS_SHARED_CREDENTIALS_FILE`, or
-    /// `~/.aws/credentials`. An error says that there are none, or what is wrong with them.
-    /// Read anew for each call, they may be renewed while the program runs.
+    /// Looks up credentials in the same order as the AWS tools.
+    ///
+    /// `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN` take precedence.
+    /// Otherwise the profile `AWS_PROFILE` (or `default`) is read from
+    /// `AWS_SHARED_CREDENTIALS_FILE` (or `~/.aws/credentials`). Fails if the credentials are
+    /// missing or incomplete. Nothing is cached, so they can be rotated while the process runs.
     pub fn find() -> Result<Self, String> {
         Self::find_in(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))?.ok_or_else(|| NONE.to_owned())
     }
@@ -70,7 +72,8 @@ impl Credentials {
         }
     }
 
-    /// The key pair of a profile in a file's content; `None` if it has none.
+    /// Extracts a profile's key pair from the content of a credentials file. Returns `None` if the
+    /// profile has no keys.
     fn of_profile(content: &str, profile: &str) -> Result<Option<Self>, String> {
         let (mut id, mut secret, mut session_token) = (None, None, None);
         let mut within = false;
@@ -125,7 +128,7 @@ mod tests {
         let content = "# mine\n[default]\naws_access_key_id = D\naws_secret_access_key=d=d\n\n[ other ]\n\
                        aws_access_key_id = O\naws_secret_access_key = o\naws_session_token = t\n[half]\n\
                        aws_access_key_id = H\n";
-        std::fs::write(&file, content).expect("the folder for temporary files can be written");
+        std::fs::write(&file, content).expect("the temporary directory is writable");
         let path = ("AWS_SHARED_CREDENTIALS_FILE", file.to_str().expect("UTF-8"));
         let keys = [("AWS_ACCESS_KEY_ID", "E"), ("AWS_SECRET_ACCESS_KEY", "e"), ("AWS_SESSION_TOKEN", "s")];
         let with = |more: &[(&str, &str)]| found(&[&[path], more].concat());
@@ -133,7 +136,7 @@ mod tests {
         assert_eq!(with(&[]), Ok(Some(pair("D", "d=d", None))));
         assert_eq!(with(&[&keys[..], &[("AWS_PROFILE", "other")]].concat()), with(&keys));
         assert_eq!(with(&[("AWS_PROFILE", "other")]), Ok(Some(pair("O", "o", Some("t")))));
-        let error = |outcome: Result<Option<Credentials>, String>| outcome.expect_err("it is refused");
+        let error = |outcome: Result<Option<Credentials>, String>| outcome.expect_err("the lookup fails");
         assert!(error(with(&[("AWS_PROFILE", "half")])).contains("incomplete key pair"));
         assert!(error(with(&[("AWS_PROFILE", "none")])).contains("AWS_PROFILE names none"));
         assert!(error(with(&keys[..1])).contains("AWS_SECRET_ACCESS_KEY is not"));

@@ -1,7 +1,7 @@
-//! AWS Signature Version 4 of a request with a small body: the headers that show who sends it.
+//! Signs HTTP requests with AWS Signature Version 4. The body must be in memory.
 //!
-//! As "Signature Version 4 signing process" in the AWS general reference describes it, for services whose paths are
-//! encoded twice (all but S3).
+//! Follows "Signature Version 4 signing process" in the AWS general reference, for services that
+//! percent-encode the path twice (all except S3).
 
 use hmac::{Hmac, Mac};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode, utf8_percent_encode};
@@ -9,43 +9,43 @@ use sha2::digest::Output;
 use sha2::{Digest, Sha256};
 use time::UtcDateTime;
 
-/// All but the unreserved characters of RFC 3986.
+/// The characters to percent-encode: all except the unreserved ones of RFC 3986.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// A key pair of AWS. It has no `Debug`, since it is secret.
+/// Borrowed AWS credentials. `Debug` is not implemented, to avoid leaking the secret.
 #[derive(Clone, Copy)]
 pub struct KeyPair<'a> {
-    /// Names the pair.
+    /// The public identifier of the key.
     pub access_key_id: &'a str,
-    /// Signs requests.
+    /// The secret that signs requests.
     pub secret_access_key: &'a str,
-    /// Belongs to temporary key pairs.
+    /// The session token, present only for temporary credentials.
     pub session_token: Option<&'a str>,
 }
 
-/// What is signed of a request.
+/// The parts of an HTTP request that the signature covers.
 #[derive(Clone, Copy)]
 pub struct Request<'a> {
-    /// In capitals.
+    /// The HTTP method, in upper case.
     pub method: &'a str,
-    /// The header `host`, as it is sent.
+    /// The `Host` header exactly as sent.
     pub host: &'a str,
-    /// The path as it is sent, percent-encoded, without a query.
+    /// The percent-encoded path exactly as sent, without the query.
     pub path: &'a str,
-    /// What follows `?`, as it is sent.
+    /// The query string exactly as sent, without the leading `?`.
     pub query: &'a str,
-    /// The whole body.
+    /// The complete request body.
     pub body: &'a [u8],
-    /// Such as `eu-west-1`.
+    /// The AWS region, such as `eu-west-1`.
     pub region: &'a str,
-    /// Such as `lambda`.
+    /// The AWS service name, such as `lambda`.
     pub service: &'a str,
-    /// Now, in seconds since 1970; a server takes it within five minutes of its own time.
+    /// The current Unix time in seconds. AWS allows a clock skew of five minutes.
     pub now_s: u64,
 }
 
-/// The headers that sign a request: `x-amz-date`, `authorization`, and for temporary credentials
-/// `x-amz-security-token`.
+/// Returns the headers that sign a request: `x-amz-date`, `authorization` and, for temporary
+/// credentials, `x-amz-security-token`.
 pub fn sign(request: Request<'_>, credentials: KeyPair<'_>) -> Vec<(&'static str, String)> {
     let stamp = stamp(request.now_s);
     let date = &stamp[..8];
@@ -84,13 +84,13 @@ fn authenticated(key: &[u8], text: &str) -> Output<Sha256> {
     mac.finalize().into_bytes()
 }
 
-/// A path that is encoded already, encoded once more.
+/// Percent-encodes an already encoded path a second time, as the canonical request requires.
 fn encoded(path: &str) -> String {
     const NOT_IN_PATHS: &AsciiSet = &RESERVED.remove(b'/');
     utf8_percent_encode(path, NOT_IN_PATHS).to_string()
 }
 
-/// The parameters, each encoded in one way, and sorted.
+/// Returns the canonical query string: parameters with normalized encoding, in sorted order.
 fn canonical_query(query: &str) -> String {
     let normal = |text| percent_encode(&percent_decode_str(text).collect::<Vec<_>>(), RESERVED).to_string();
     let pairs = query.split('&').filter(|part| !part.is_empty()).map(|part| part.split_once('=').unwrap_or((part, "")));
@@ -110,7 +110,8 @@ fn stamp(now_s: u64) -> String {
 mod tests {
     use super::*;
 
-    /// The key pair and the time of the test suite that AWS publishes for Signature Version 4.
+    /// Signs a request with the credentials and time of AWS's published test suite, and returns the
+    /// `authorization` header.
     fn suite(method: &str, path: &str) -> String {
         let credentials = KeyPair {
             access_key_id: "AKIDEXAMPLE",
@@ -148,7 +149,7 @@ mod tests {
 
     #[test]
     fn an_invocation_is_signed_as_by_other_implementations() {
-        // What botocore makes of the same.
+        // The expected signatures were computed with botocore.
         let cases = [
             (None, "host;x-amz-date", "d466e09bb5ab46fe84a59a1e2213e075f10f4ab84c39fdc6143c1aeb61e76220"),
             (

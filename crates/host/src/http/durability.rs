@@ -1,8 +1,8 @@
-//! The error messages for requests whose writes are less durable than `confirm` demands.
+//! Error messages for writes that did not reach the durability that the `confirm` setting requires.
 
 use std::fmt::Display;
 
-/// The message of the error `unconfirmed`.
+/// Returns the message for the `unconfirmed` error, given its cause.
 pub fn unconfirmed(cause: &str) -> String {
     format!(
         "{cause}; the write was applied on this replica, which will resend it: do not repeat it unless applying it \
@@ -10,8 +10,8 @@ pub fn unconfirmed(cause: &str) -> String {
     )
 }
 
-/// Explains a missing publisher confirm. `connection` is `None` if there is no connection, and
-/// otherwise has the broker's reason for blocking publishers, if it does.
+/// Explains a missing publisher confirm. `connection` is `None` when disconnected,
+/// `Some(Some(reason))` when the broker blocks publishers, and `Some(None)` otherwise.
 pub fn broker_cause(connection: Option<Option<impl Display>>) -> String {
     match connection {
         None => "the broker cannot be reached, so it did not confirm the write".to_owned(),
@@ -22,12 +22,12 @@ pub fn broker_cause(connection: Option<Option<impl Display>>) -> String {
     }
 }
 
-/// Explains a failed save.
+/// Explains that a write could not be saved to the checkpoint store.
 pub fn store_cause(reason: &str) -> String {
     format!("the write could not be saved: {reason}")
 }
 
-/// The message for a response that would have revealed unstored writes.
+/// Returns the error message for a read whose response would have revealed unsaved writes.
 pub fn unstored_read(reason: &str) -> String {
     format!("the response depends on writes that could not be saved: {reason}; nothing was applied: retry the request")
 }

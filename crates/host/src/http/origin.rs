@@ -1,40 +1,41 @@
-//! Pages on the web that a browser lets send requests to a replica.
+//! The origin policy: which web pages may send requests to a replica.
 //!
-//! A browser says with each write from which page it comes (`origin`), and lets the page see an answer only if that permits
-//! it (the CORS protocol of the Fetch standard). A page may also have its own name resolve to this machine ("DNS
-//! rebinding"): then it asks its own origin, as far as the browser knows, but by a name that nobody gave this machine.
-//! Programs that are no browsers send no `origin`.
+//! A browser names the requesting page in the `Origin` header, and shows the response to the page
+//! only if the CORS headers permit it. With DNS rebinding, a page makes its own host name resolve
+//! to this machine, so the request looks same-origin but has an unknown `Host` header. Clients
+//! other than browsers send no `Origin` header.
 
 use std::net::IpAddr;
 
-/// Who may ask.
+/// The `Origin` and `Host` header values that a server accepts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Strangers {
-    /// Origins whose pages may; `*`: all.
+    /// The allowed origin patterns. `*` allows all origins.
     pub origins: Vec<String>,
-    /// Names by which this machine may be asked.
+    /// Additional host names under which this server may be addressed.
     pub hosts: Vec<String>,
-    /// Whether other names are somebody's trick, as where only this machine can connect.
+    /// Whether to reject unknown `Host` values as DNS rebinding, as when listening on loopback.
     pub only_by_own_names: bool,
 }
 
-/// Who may not ask.
+/// The header value for which the origin policy rejected a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Stranger {
-    /// A page of this origin.
+    /// The `Origin` is not allowed.
     Origin(String),
-    /// Whoever calls this machine so.
+    /// The `Host` is not a known name of this server.
     Host(String),
 }
 
-/// Headers, by their names.
+/// A list of HTTP header names and values.
 pub type Headers = Vec<(&'static str, String)>;
 
 impl Strangers {
-    /// Lets a request in, or refuses it. `asked` is the host that it names, with its port; `origin`, the page it comes from.
+    /// Checks a request against the policy. `host_header` is the requested host, including its
+    /// port.
     ///
     /// # Errors
-    /// Who it is that may not ask.
+    /// Returns the host or origin that is not allowed.
     pub fn admit(&self, asked: Option<&str>, origin: Option<&str>) -> Result<(), Stranger> {
         if let Some(asked) = asked.filter(|asked| self.only_by_own_names && !self.is_own(asked)) {
             return Err(Stranger::Host(host_of(asked).to_owned()));
@@ -43,12 +44,13 @@ impl Strangers {
         let authority = origin.split_once("://").map(|(_, authority)| authority);
         let may = self.origins.iter().any(|known| fits(known, origin))
             || authority.is_some_and(is_loopback)
-            // It comes from here, by way of a name that is ours.
+            // A same-origin request is allowed if the host name is known to be ours.
             || authority.is_some_and(|authority| Some(authority) == asked && self.is_own(authority));
         if may { Ok(()) } else { Err(Stranger::Origin(origin.to_owned())) }
     }
 
-    /// Whether this machine is asked by an address, which no page can have resolve to another one, or by a name of its own.
+    /// Returns whether `authority` is an IP address, which cannot be rebound, or a known name of
+    /// this server.
     fn is_own(&self, authority: &str) -> bool {
         let host = host_of(authority);
         address(host).is_some()
@@ -57,8 +59,8 @@ impl Strangers {
     }
 }
 
-/// Whether an origin is the one that was let in, or one of those: `*` stands for all, `https://*.shop.example` for all hosts below that
-/// one, and `http://10.0.0.5:*` for all ports.
+/// Returns whether `origin` matches an allowed pattern. `*` matches any origin,
+/// `https://*.shop.example` any subdomain, and `http://10.0.0.5:*` any port.
 fn fits(known: &str, origin: &str) -> bool {
     let (known, origin) = (known.to_ascii_lowercase(), origin.to_ascii_lowercase());
     let (Some((scheme, known_authority)), Some((other, authority))) =
@@ -66,7 +68,7 @@ fn fits(known: &str, origin: &str) -> bool {
     else {
         return known == "*" || known == origin;
     };
-    // Browsers leave the usual port out.
+    // Browsers omit the scheme's default port.
     let usual = if scheme == "https" { ":443" } else { ":80" };
     let known_authority = known_authority.strip_suffix(usual).unwrap_or(known_authority);
     let (host, authority) = match known_authority.strip_suffix(":*") {
@@ -81,7 +83,7 @@ fn fits(known: &str, origin: &str) -> bool {
     scheme == other && is_host
 }
 
-/// An authority without its port.
+/// Strips the port from an authority.
 pub fn host_of(authority: &str) -> &str {
     match authority.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
@@ -93,25 +95,25 @@ fn address(host: &str) -> Option<IpAddr> {
     host.trim_start_matches('[').trim_end_matches(']').parse().ok()
 }
 
-/// Whether a machine means itself by this host.
+/// Returns whether the authority's host is `localhost`, a subdomain of it, or a loopback address.
 pub fn is_loopback(authority: &str) -> bool {
     let host = host_of(authority).trim_end_matches('.').to_ascii_lowercase();
     host == "localhost" || host.ends_with(".localhost") || address(&host).is_some_and(|address| address.is_loopback())
 }
 
-/// What a browser is told that asks whether a page that was let in may send something, in an answer of status 204; none if that is
-/// not what is asked. `header` gives what the request has under a name.
+/// Returns the headers of the 204 response to a CORS preflight from an allowed origin, or `None` if
+/// the request is not a preflight. `header` looks up a request header by name.
 pub fn permission<'a>(method: &str, header: impl Fn(&str) -> Option<&'a str>) -> Option<Headers> {
     header("access-control-request-method").filter(|_| method == "OPTIONS")?;
     let methods = ("access-control-allow-methods", "GET, HEAD, POST, PUT, DELETE".to_owned());
-    // For how long it need not ask again, in seconds: browsers remember it for two hours at most.
+    // Let the browser cache the preflight for two hours, the longest that Chromium allows.
     let age = ("access-control-max-age", "7200".to_owned());
     let names = header("access-control-request-headers");
     let names = names.map(|names| ("access-control-allow-headers", names.to_owned()));
     Some([methods, age].into_iter().chain(names).collect())
 }
 
-/// What lets the page of this origin, which was let in, see an answer.
+/// Returns the CORS headers that let a page from this allowed origin read a response.
 pub fn shown(origin: &str) -> Headers {
     vec![
         ("access-control-allow-origin", origin.to_owned()),
@@ -175,7 +177,7 @@ mod tests {
             }
         }
         let rebound = strangers(false).admit(Some("evil.example:8080"), Some("http://evil.example:8080"));
-        assert!(rebound.is_err(), "a page that has its name resolve to this machine");
+        assert!(rebound.is_err(), "DNS rebinding must be rejected");
         for (known, good, bad) in [
             ("https://*.shop.example", "https://www.shop.example", "https://shop.example.evil"),
             ("https://shop.example:443", "https://shop.example", "https://shop.example:8443"),

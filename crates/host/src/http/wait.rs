@@ -1,41 +1,42 @@
-//! Clients that wait for changes: which requests do, and what they are answered. It is the same on every host.
+//! The HTTP protocol for watches, shared by all hosts: long polls and event streams.
 //!
-//! A client waits in one of two ways. `prefer: wait=SECONDS` (RFC 7240) holds one answer back until there is something to say. And
-//! `accept: text/event-stream` asks for a stream of server-sent events (the HTML standard), each with the whole answer as a read
-//! would give it; `last-event-id` has it begin where another one ended.
+//! `prefer: wait=SECONDS` (RFC 7240) delays the response until there is a change to report.
+//! `accept: text/event-stream` requests server-sent events, each of which carries the full response
+//! of the read. `last-event-id` resumes a stream after a reconnect.
 
 use std::time::Duration;
 
-/// No answer is held back for longer.
+/// The maximum duration of a long poll.
 pub const WAIT_MAX: Duration = Duration::from_secs(600);
-/// A stream without news gets a comment this often: proxies close those that seem dead, and so a client that is gone is noticed.
+/// The keep-alive interval of an idle event stream. Keep-alives stop proxies from closing the
+/// connection, and reveal disconnected clients.
 pub const COMMENT_EVERY: Duration = Duration::from_secs(15);
-/// Such a comment.
+/// An empty server-sent-events comment, used as a keep-alive.
 pub const COMMENT: &[u8] = b":\n\n";
-/// How a stream begins: how long a browser waits, in milliseconds, before it connects again.
+/// The preamble of an event stream, which sets the browser's reconnect delay to 1000 ms.
 pub const RETRY: &[u8] = b"retry: 1000\n\n";
-/// The type of a stream.
+/// The content type of an event stream.
 pub const TYPE: &str = "text/event-stream";
-/// The response headers of a stream.
+/// The response headers of an event stream.
 pub const STREAM_HEADERS: [(&str, &str); 2] = [("content-type", TYPE), ("cache-control", "no-store")];
 /// How often a host without change notifications repeats a waiting request.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a request says of waiting.
+/// The long-poll and streaming options in a request's headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Waits {
-    /// It asks for a stream.
+    /// Whether the client requested an event stream.
     pub stream: bool,
-    /// For so long its answer may be held back.
+    /// The long-poll timeout from `prefer: wait`, or `None` to respond immediately.
     pub patience: Option<Duration>,
-    /// The event that its client had last.
+    /// The id of the last event that the client received, from `last-event-id`.
     pub last_event: Option<String>,
-    /// After so long its token expires, and a stream ends.
+    /// The time until the client's access token expires, which also ends a stream.
     pub valid_for: Option<Duration>,
 }
 
 impl Waits {
-    /// Reads a request's method and headers, whose names are in lower case.
+    /// Parses the options from a request's method and headers. Header names must be in lower case.
     pub fn of<'h>(method: &str, headers: impl IntoIterator<Item = (&'h str, &'h str)>) -> Self {
         let mut waits = Self::default();
         for (name, value) in headers {
@@ -49,12 +50,14 @@ impl Waits {
         waits
     }
 
-    /// Whether the response for this path is a stream. The status is never streamed.
+    /// Returns whether the response for this path is an event stream. `/v1/status` is never
+    /// streamed.
     pub fn is_stream(&self, path: &str) -> bool {
         self.stream && path != "/v1/status"
     }
 
-    /// Has it wait no longer than until its token expires, if it has one. Times are in milliseconds since 1970.
+    /// Limits the wait to the expiry of the access token, if there is one. Times are Unix
+    /// milliseconds.
     pub fn until(self, expiry_ms: Option<u64>, now_ms: impl FnOnce() -> u64) -> Self {
         let Some(expiry_ms) = expiry_ms else { return self };
         let left = Duration::from_millis(expiry_ms.saturating_sub(now_ms()));
@@ -62,7 +65,7 @@ impl Waits {
     }
 }
 
-/// The first `wait` among preferences.
+/// Parses the first `wait` preference of a `prefer` header, capped at `WAIT_MAX`.
 fn patience(preferences: &str) -> Option<Duration> {
     let mut pairs = preferences.split(',').filter_map(|preference| preference.split(';').next()?.split_once('='));
     let (_, seconds) = pairs.find(|(name, _)| name.trim().eq_ignore_ascii_case("wait"))?;
@@ -70,52 +73,58 @@ fn patience(preferences: &str) -> Option<Duration> {
     Some(Duration::from_secs(seconds).min(WAIT_MAX))
 }
 
-/// Whether a request only reads, and so may be asked again and again.
+/// Returns whether a request is read-only, and therefore safe to evaluate repeatedly.
 pub fn is_read(method: &str, path: &str) -> bool {
     matches!(method, "GET" | "HEAD") || method == "POST" && path == "/v1/read"
 }
 
-/// Whether an answer says that there is nothing to say yet: the client has it already, or what it waits for has not come.
+/// Returns whether a long poll should keep waiting after this response: the value is unchanged
+/// (304), or the awaited condition is not met (503 `not_yet`).
 pub fn is_not_yet(status: u16, body: &[u8]) -> bool {
     let code = br#""code":"not_yet""#;
     status == 304 || status == 503 && body.windows(code.len()).any(|part| part == code)
 }
 
-/// Whether a response ends a stream. Temporary errors do not, since a browser never reconnects
-/// after a status other than 200, and a bootstrapping replica may yet receive a missing view.
+/// Returns whether a response ends an event stream. Temporary errors do not, since a browser never
+/// reconnects after a status other than 200, and a bootstrapping replica may still receive a
+/// missing view.
 pub fn ends_stream(status: u16, headers: &[(String, String)]) -> bool {
     !matches!(status, 200 | 503) && headers.iter().all(|(name, _)| name != "dayfly-complete")
 }
 
-/// The tag among the headers of an answer.
+/// Returns the `etag` header of a response.
 pub fn tag_of(headers: &[(String, String)]) -> Option<&str> {
     headers.iter().find(|(name, _)| name == "etag").map(|(_, tag)| &**tag)
 }
 
-/// The id of the event that has the answer with this tag.
+/// Converts an entity tag to an event id.
 fn id_of(etag: &str) -> &str {
     etag.trim_start_matches("W/").trim_matches('"')
 }
 
-/// What follows the body of an event.
+/// The terminator of a server-sent event.
 pub const EVENT_END: &[u8] = b"\n\n";
 
 fn event_start(etag: &str) -> Vec<u8> {
     [b"id: ", id_of(etag).as_bytes(), b"\ndata: "].concat()
 }
 
-/// An event that has this answer, whose body is JSON in one line.
+/// Encodes a response as a server-sent event. `body` must be single-line JSON.
 pub fn event(etag: &str, body: &[u8]) -> Vec<u8> {
     [&event_start(etag), body, EVENT_END].concat()
 }
 
-/// The event with an answer that its client does not have. `last` is the id of the event that it had last. An answer without a tag, as
-/// earlier components give it, is news each time; that of a replica that is still being filled is none, since a page cannot tell.
+/// Encodes a response as an event if the client has not seen it, and updates `last`, the id of the
+/// client's latest event.
+///
+/// A response without an entity tag, from an older component, always counts as changed. Responses
+/// of a bootstrapping replica are skipped, because an event cannot be marked as incomplete.
 pub fn news(status: u16, headers: &[(String, String)], body: &[u8], last: &mut Option<String>) -> Option<Vec<u8>> {
     start_of_news(status, headers, last).map(|start| [&start, body, EVENT_END].concat())
 }
 
-/// What precedes the body in [`news`], for a host that sends the body without copying it.
+/// Like [`news`], but returns only the prefix before the body, so that the host need not copy the
+/// body.
 pub fn start_of_news(status: u16, headers: &[(String, String)], last: &mut Option<String>) -> Option<Vec<u8>> {
     let tag = tag_of(headers).unwrap_or_default();
     let id = id_of(tag);
@@ -175,6 +184,9 @@ mod tests {
         assert_eq!(news(503, &tagged("\"a2\""), b"1", &mut last), None);
         assert_eq!(news(200, &tagged("\"a2\""), b"2", &mut last).as_deref(), Some(&b"id: a2\ndata: 2\n\n"[..]));
         assert_eq!(last.as_deref(), Some("a2"));
-        assert!((0..2).all(|_| news(200, &[], b"2", &mut last).is_some()), "without a tag nobody can tell");
+        assert!(
+            (0..2).all(|_| news(200, &[], b"2", &mut last).is_some()),
+            "untagged responses always count as changed"
+        );
     }
 }

@@ -1,24 +1,28 @@
-//! How much a broker keeps, and gives out at once.
+//! The queue sizes and prefetch counts of the in-memory broker.
 
 use dayfly_amqp::ANYONE_PREFETCH;
 
-/// The bounds of a broker. A message counts its body and [`crate::memory_broker::MESSAGE_OVERHEAD_BYTES`].
+/// The limits of the in-memory broker. A message's size is its body plus
+/// [`crate::memory_broker::MESSAGE_OVERHEAD_BYTES`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// How much an inbox holds, in bytes; at it, the oldest is dropped. What is dropped is healed by repair, which costs more
-    /// than a larger inbox.
+    /// The capacity of an inbox in bytes. A full inbox drops its oldest messages, and recovering
+    /// them by repair costs more than a larger inbox would.
     pub inbox_bytes: usize,
-    /// How much the queue `anyone` holds, in bytes; at it, publishing fails, or is unroutable while nobody serves it.
+    /// The capacity of the `anyone` queue in bytes. When it is full, a publish fails, or is
+    /// unroutable if the queue has no consumer.
     pub anyone_bytes: usize,
-    /// How much the queue `combiner` holds, in bytes; at it, publishing fails.
+    /// The capacity of the `combiner` queue in bytes. Publishing fails while it is full.
     pub combiner_bytes: usize,
-    /// How many messages of `anyone` a consumer holds unacknowledged: few, so that a busy one does not keep them from others.
+    /// The maximum unacknowledged messages per consumer of `anyone`. It is small so that a busy
+    /// replica does not hold requests that another could serve.
     pub anyone_prefetch: usize,
-    /// How many messages of its inbox, and how many of `combiner`, a replica holds unacknowledged.
+    /// The maximum unacknowledged messages per replica, separately for its inbox and for
+    /// `combiner`.
     pub prefetch: usize,
-    /// How much of what was sent to `everyone`, and to the log itself, is kept to be read again, in bytes; at it, the oldest goes.
-    /// A message counts its body and [`crate::memory_broker::ENTRY_OVERHEAD_BYTES`]. 0, the default: there is no log, and what is sent to it is
-    /// unroutable.
+    /// The capacity of the log in bytes, beyond which the oldest entries are dropped. An entry's
+    /// size is its body plus [`crate::memory_broker::ENTRY_OVERHEAD_BYTES`]. The default of 0
+    /// disables the log.
     pub log_bytes: usize,
 }
 
@@ -30,7 +34,8 @@ impl Default for Bounds {
             anyone_bytes: anyone_bytes as usize,
             combiner_bytes: combiner_bytes as usize,
             anyone_prefetch: ANYONE_PREFETCH.into(),
-            // More than over AMQP: what is held is in memory in either case.
+            // Larger than the AMQP prefetch, since messages occupy this process's memory whether or
+            // not they have been delivered.
             prefetch: 4_096,
             log_bytes: 0,
         }

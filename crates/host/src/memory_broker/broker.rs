@@ -1,4 +1,4 @@
-//! Queues, who consumes them, and which message is where.
+//! The in-memory broker's state machine: routing, consumers, acknowledgements and inbox expiry.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeBounds;
@@ -9,46 +9,47 @@ use dayfly_amqp::{Route, Source, Verdict};
 use crate::memory_broker::queue::Queue;
 use crate::memory_broker::{Bounds, Log, Message};
 
-/// A message that was taken.
+/// A message that the in-memory broker delivered to a replica.
 #[derive(Clone, Debug)]
 pub struct Delivery<B> {
-    /// By which it is acknowledged; never used twice.
+    /// The unique tag with which the message is acknowledged.
     pub tag: u64,
-    /// Which queue it came from.
+    /// The queue that the message came from.
     pub source: Source,
-    /// What was published.
+    /// The published message.
     pub message: Message<B>,
 }
 
-/// What became of messages. Each copy that came into a queue is there, or taken, or has ended in one of four ways.
+/// Message counters. Every enqueued copy is either still queued, delivered but unacknowledged, or
+/// counted as acknowledged, expired, dropped or vanished.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Copies that came into a queue.
+    /// Message copies that were enqueued.
     pub copies: u64,
-    /// How often one was taken.
+    /// Deliveries, including redeliveries.
     pub delivered: u64,
     /// Copies that a replica acknowledged.
     pub acknowledged: u64,
-    /// Copies that outlived their time.
+    /// Copies that were discarded because their TTL passed.
     pub expired: u64,
     /// Copies that full inboxes dropped.
     pub dropped: u64,
-    /// Copies that were in an inbox when it vanished.
+    /// Copies that were in an inbox when it expired or was deleted.
     pub vanished: u64,
-    /// Inboxes that vanished because nobody consumed them for the retention.
+    /// Inboxes that expired after the retention period without a consumer.
     pub expired_inboxes: u64,
 }
 
-/// The queues that a replica consumes, each at its number.
+/// The queues that a replica consumes, indexed by `Source as usize`.
 const SOURCES: [Source; 3] = [Source::Inbox, Source::Anyone, Source::Combiner];
 
-/// What a replica has of one of its queues.
+/// One replica's consumer state for one queue.
 struct Share<B> {
-    /// Messages of a queue with several consumers that are for this one, and that it has not taken.
+    /// Messages of a shared queue that are assigned to this replica but not delivered yet.
     assigned: Queue<B>,
-    /// What it has taken and not acknowledged, by tag.
+    /// Delivered but unacknowledged messages, by tag.
     taken: BTreeMap<u64, Message<B>>,
-    /// Whether it is among the consumers of a queue that has several.
+    /// Whether the replica currently consumes this shared queue.
     serves: bool,
 }
 
@@ -61,14 +62,14 @@ impl<B> Default for Share<B> {
 struct Inbox<B> {
     queue: Queue<B>,
     retention: Duration,
-    /// What its replica has of each of [`SOURCES`], while it is attached.
+    /// The replica's consumer state for each of [`SOURCES`], or `None` while it is detached.
     consumer: Option<[Share<B>; 3]>,
-    /// Since when nobody is; it means nothing while somebody is.
+    /// When the replica last detached. Only meaningful while `consumer` is `None`.
     unused_since: Duration,
 }
 
 impl<B> Inbox<B> {
-    /// When it vanishes if nobody comes; none while it is consumed.
+    /// Returns when the inbox expires, or `None` while it has a consumer.
     fn expires(&self) -> Option<Duration> {
         self.consumer.is_none().then(|| self.unused_since.saturating_add(self.retention))
     }
@@ -77,27 +78,28 @@ impl<B> Inbox<B> {
 /// A queue that several replicas consume.
 struct Shared<N, B> {
     queue: Queue<B>,
-    /// The first gets the next message.
+    /// The consumers in round-robin order. The first receives the next message.
     consumers: VecDeque<N>,
 }
 
-/// The broker of one cluster. The time is that since any fixed point; it only goes on.
+/// The in-memory broker of one cluster. `N` is the replica name type and `B` the body type. The
+/// `now` arguments must be monotonic, and may use any epoch.
 pub struct Broker<N, B> {
-    /// May be changed at any time, and holds for what comes then.
+    /// The limits. They may be changed at any time, and apply to later operations.
     pub bounds: Bounds,
-    /// What was sent to everyone and to the log, if there is one.
+    /// The broker log, which stays empty if it is disabled.
     pub log: Log<B>,
     inboxes: BTreeMap<N, Inbox<B>>,
-    /// `anyone` and `combiner`.
+    /// The `anyone` and `combiner` queues.
     shared: BTreeMap<Source, Shared<N, B>>,
-    /// Before this time no inbox vanishes.
+    /// A lower bound on the next inbox expiry, which avoids scanning all inboxes on each call.
     next_expiry: Duration,
     ready: Vec<N>,
     counts: Counts,
 }
 
 impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
-    /// A broker without inboxes.
+    /// Creates a broker without inboxes.
     pub fn new(bounds: Bounds) -> Self {
         let shared = || Shared { queue: Queue::default(), consumers: VecDeque::new() };
         Self {
@@ -111,10 +113,8 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
         }
     }
 
-    // Replicas.
-
-    /// Declares an inbox, unless it is there, and begins to consume it. Gives how many messages wait in it. A link that takes an
-    /// inbox from another has to [detach](Self::detach) that one first.
+    /// Declares a replica's inbox if necessary and starts consuming it. Returns the number of
+    /// queued messages. To take over an inbox, first [detach](Self::detach) its previous consumer.
     pub fn attach(&mut self, name: &N, retention: Duration, now: Duration) -> usize {
         self.expire(now);
         let inbox = self.inboxes.entry(name.clone()).or_insert_with(|| Inbox {
@@ -131,7 +131,8 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
         inbox.queue.len()
     }
 
-    /// Ends the link of a replica, if there is one: what it has not acknowledged goes back to where it was, to be delivered again.
+    /// Disconnects a replica, if it is attached, and requeues its unacknowledged messages at their
+    /// original positions.
     pub fn detach(&mut self, name: &N, now: Duration) {
         let Some(inbox) = self.inboxes.get_mut(name) else { return };
         let Some(consumer) = inbox.consumer.take() else { return };
@@ -153,14 +154,15 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
         self.assign(Source::Combiner, now);
     }
 
-    /// Ends the link of a replica and deletes its inbox.
+    /// Disconnects a replica and deletes its inbox.
     pub fn delete(&mut self, name: &N, now: Duration) {
         self.detach(name, now);
         let inbox = self.inboxes.remove(name);
         self.counts.vanished += inbox.map_or(0, |inbox| inbox.queue.len() as u64);
     }
 
-    /// An attached replica begins or ends to consume `anyone` or `combiner`. What it has taken stays with it.
+    /// Starts or stops an attached replica's consumer on `anyone` or `combiner`. Messages already
+    /// delivered to it stay unacknowledged.
     pub fn serve(&mut self, name: &N, source: Source, serves: bool, now: Duration) {
         let consumer = self.inboxes.get_mut(name).and_then(|inbox| inbox.consumer.as_mut());
         let (Some(consumer), Some(shared)) = (consumer, self.shared.get_mut(&source)) else { return };
@@ -178,7 +180,7 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
         self.assign(source, now);
     }
 
-    /// Lets the inboxes vanish whose time has come. Whatever needs to know does so by itself.
+    /// Deletes the expired inboxes. `attach` and `publish` call this automatically.
     pub fn expire(&mut self, now: Duration) {
         if now < self.next_expiry {
             return;
@@ -190,10 +192,11 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
         self.next_expiry = self.inboxes.values().filter_map(Inbox::expires).min().unwrap_or(Duration::MAX);
     }
 
-    // Messages.
-
-    /// Publishes a message. `copies` is asked how many copies arrive now where there should be one: in an inbox, whose name it is
-    /// given, or in the one queue of the route. One that is to be late is published later, to that inbox or queue alone.
+    /// Publishes a message and returns the outcome.
+    ///
+    /// `copies` injects faults: it returns how many copies to enqueue, normally 1. It is called
+    /// with each destination inbox's name, or with `None` for a shared queue. To delay a copy,
+    /// return 0 and publish it to that queue later.
     pub fn publish(
         &mut self,
         route: &Route<N>,
@@ -217,7 +220,7 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
         Verdict::Confirmed
     }
 
-    /// Puts copies into the inboxes of these names.
+    /// Enqueues copies of a message in the inboxes whose names are in the range.
     fn fan_out(
         &mut self,
         names: impl RangeBounds<N>,
@@ -238,7 +241,7 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
         }
     }
 
-    /// Puts copies into a queue that refuses what does not fit.
+    /// Enqueues copies of a message in a shared queue, which rejects them when it is full.
     fn enqueue(&mut self, source: Source, message: &Message<B>, now: Duration, copies: usize) -> Verdict {
         let is_for_anyone = source == Source::Anyone;
         let bound_bytes = if is_for_anyone { self.bounds.anyone_bytes } else { self.bounds.combiner_bytes };
@@ -258,7 +261,8 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
         verdict
     }
 
-    /// Gives out what waits in `anyone` or `combiner` to consumers that hold less than the prefetch.
+    /// Assigns the queued messages of `anyone` or `combiner` to consumers with room in their
+    /// prefetch window.
     fn assign(&mut self, source: Source, now: Duration) {
         let Some(Shared { queue, consumers }) = self.shared.get_mut(&source) else { return };
         let (prefetch, active) = match source {
@@ -269,7 +273,7 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
         self.counts.expired += queue.expire(now);
         while passed_over < active && queue.len() > 0 {
             let consumer = self.inboxes.get_mut(&consumers[0]).and_then(|inbox| inbox.consumer.as_mut());
-            let share = &mut consumer.expect("whoever consumes is attached")[source as usize];
+            let share = &mut consumer.expect("every consumer is attached")[source as usize];
             if share.assigned.len() + share.taken.len() >= prefetch {
                 passed_over += 1;
             } else if let Some(message) = queue.take(usize::MAX) {
@@ -284,13 +288,14 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
         }
     }
 
-    /// Those for whom there may be something to take that was not when this was called last. Some are named twice.
+    /// Returns the replicas that may have new messages since the last call, possibly with
+    /// duplicates.
     pub fn ready(&mut self) -> Vec<N> {
         std::mem::take(&mut self.ready)
     }
 
-    /// Takes the next message for a replica, if its body has at most so many bytes, and unless the replica holds too many. What is
-    /// from `anyone` and `combiner` does not wait behind the inbox.
+    /// Delivers a replica's next message, unless its body exceeds `bytes_max` or the prefetch
+    /// window is full. Messages from `anyone` and `combiner` take priority over the inbox.
     pub fn take(&mut self, name: &N, bytes_max: usize, now: Duration) -> Option<Delivery<B>> {
         loop {
             let inbox = self.inboxes.get_mut(name)?;
@@ -302,7 +307,7 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
             let expired = queue.expire(now);
             self.counts.expired += expired;
             if assigned.is_some() && expired > 0 {
-                // There is room for others now.
+                // Expired messages freed prefetch slots, so assign more and retry.
                 self.assign(source, now);
                 continue;
             }
@@ -317,7 +322,8 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
         }
     }
 
-    /// Forgets what a replica took under these tags. Those of others, or of an earlier link, are ignored.
+    /// Acknowledges a replica's deliveries. Tags of other replicas or of an earlier connection are
+    /// ignored.
     pub fn acknowledge(&mut self, name: &N, tags: &[u64], now: Duration) {
         let Some(inbox) = self.inboxes.get_mut(name) else { return };
         for tag in tags {
@@ -331,29 +337,27 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
         self.assign(Source::Combiner, now);
     }
 
-    // What there is.
-
-    /// What became of messages.
+    /// Returns the message counters.
     pub fn counts(&self) -> Counts {
         self.counts
     }
 
-    /// How many inboxes there are.
+    /// Returns the number of inboxes.
     pub fn inboxes(&self) -> usize {
         self.inboxes.len()
     }
 
-    /// How many replicas consume `anyone` or `combiner`.
+    /// Returns the number of consumers on `anyone` or `combiner`.
     pub fn consumers(&self, source: Source) -> usize {
         self.shared.get(&source).map_or(0, |shared| shared.consumers.len())
     }
 
-    /// What waits in an inbox; none: there is no such inbox.
+    /// Returns the messages queued in an inbox, or `None` if the inbox does not exist.
     pub fn inbox(&self, name: &N) -> Option<impl Iterator<Item = &Message<B>>> {
         self.inboxes.get(name).map(|inbox| inbox.queue.iter())
     }
 
-    /// What nobody has taken: of `anyone`, of `combiner`, or of all inboxes.
+    /// Returns the undelivered messages of `anyone`, of `combiner`, or of all inboxes.
     pub fn waiting(&self, source: Source) -> impl Iterator<Item = &Message<B>> {
         let inboxes = self.inboxes.values().filter(move |_| source == Source::Inbox).map(|inbox| &inbox.queue);
         let shared = self.shared.get(&source).map(|shared| &shared.queue);
@@ -361,7 +365,8 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
         inboxes.chain(shared).chain(assigned).flat_map(Queue::iter)
     }
 
-    /// What replicas have taken and not acknowledged, likewise.
+    /// Returns the delivered but unacknowledged messages of `anyone`, of `combiner`, or of all
+    /// inboxes.
     pub fn taken(&self, source: Source) -> impl Iterator<Item = &Message<B>> {
         self.shares(source).flat_map(|share| share.taken.values())
     }

@@ -1,18 +1,17 @@
-//! The log: what was sent to everyone, kept to be read again when all replicas are dead.
+//! The in-memory broker log, which retains broadcasts for replay after all replicas have stopped.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// What a stream of RabbitMQ 3.10 was seen to store of a message besides its body.
+/// The storage overhead per message, as measured on a RabbitMQ 3.10 stream.
 pub const ENTRY_OVERHEAD_BYTES: usize = 210;
 
-/// Bodies, oldest first, by ascending numbers. `body_bytes` is the sum of their lengths; with the overhead of each it is within the
-/// bound after each push.
+/// A size-limited log of message bodies, addressed by ascending offsets.
 #[derive(Debug)]
 pub struct Log<B> {
     bodies: VecDeque<B>,
     body_bytes: usize,
-    /// How many were dropped, and so the number of the first.
+    /// The number of entries dropped so far, which is also the offset of the oldest entry.
     dropped: usize,
 }
 
@@ -23,8 +22,8 @@ impl<B> Default for Log<B> {
 }
 
 impl<B: AsRef<[u8]>> Log<B> {
-    /// Adds at the end, and drops the oldest until the bound holds. What is larger than the bound is dropped itself, after all
-    /// others.
+    /// Appends an entry, then drops the oldest entries until the log fits in `bound_bytes`. An
+    /// entry larger than the limit empties the log.
     pub fn push(&mut self, body: B, bound_bytes: usize) {
         self.body_bytes += body.as_ref().len();
         self.bodies.push_back(body);
@@ -35,23 +34,23 @@ impl<B: AsRef<[u8]>> Log<B> {
         }
     }
 
-    /// The numbers of those that are kept.
+    /// Returns the range of retained offsets.
     pub fn span(&self) -> Range<usize> {
         self.dropped..self.dropped + self.bodies.len()
     }
 
-    /// Those of these numbers that are kept.
+    /// Returns the retained entries within this range of offsets.
     pub fn read(&self, span: Range<usize>) -> impl Iterator<Item = &B> {
         let [start, end] = [span.start, span.end].map(|at| at.saturating_sub(self.dropped).min(self.bodies.len()));
         self.bodies.range(start..end)
     }
 
-    /// Whether it has dropped some.
+    /// Returns whether any entries have been dropped.
     pub fn is_trimmed(&self) -> bool {
         self.dropped > 0
     }
 
-    /// The sum of the bodies' lengths.
+    /// Returns the total size of the retained bodies, without overhead.
     pub fn body_bytes(&self) -> usize {
         self.body_bytes
     }

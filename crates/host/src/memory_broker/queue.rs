@@ -1,38 +1,39 @@
-//! A queue of messages.
+//! The in-memory broker's message queue, with TTLs and size accounting.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// What a message counts against a bound beyond its body. RabbitMQ counts bodies alone; in memory, a flood of empty messages must
-/// meet the bound too.
+/// The overhead that each message counts against a queue's size limit. RabbitMQ counts only bodies,
+/// but in memory a flood of empty messages must be bounded too.
 pub const MESSAGE_OVERHEAD_BYTES: usize = 64;
 
-/// A message. Copies share the body, if that is cheap to clone.
+/// A message in the in-memory broker. The body is cloned for each copy, so `B` should be cheap to
+/// clone.
 #[derive(Clone, Debug)]
 pub struct Message<B> {
-    /// The frame.
+    /// The encoded frame.
     pub body: B,
-    /// From when on it is worth nothing; none: it does not expire.
+    /// The time at which the message expires, or `None` if it has no TTL.
     pub expires: Option<Duration>,
-    /// Whether it may have been delivered before.
+    /// Whether the message may have been delivered before.
     pub redelivered: bool,
-    /// Copies are numbered in the order in which they came.
+    /// The broker-wide sequence number of this copy, in enqueue order.
     pub(crate) number: u64,
 }
 
 impl<B: AsRef<[u8]>> Message<B> {
-    /// A message to be published.
+    /// Creates a message for publishing.
     pub fn new(body: B, expires: Option<Duration>) -> Self {
         Self { body, expires, redelivered: false, number: 0 }
     }
 
-    /// What it counts against a queue's bound.
+    /// Returns the size that the message counts against a queue's limit.
     pub fn size(&self) -> usize {
         self.body.as_ref().len() + MESSAGE_OVERHEAD_BYTES
     }
 }
 
-/// Messages in the order of their numbers. `bytes` is the sum of their sizes.
+/// Messages ordered by sequence number. `bytes` is the sum of their sizes.
 #[derive(Debug)]
 pub(crate) struct Queue<B> {
     messages: VecDeque<Message<B>>,
@@ -62,27 +63,28 @@ impl<B: AsRef<[u8]>> Queue<B> {
         self.messages.into_iter()
     }
 
-    /// Puts a message in its place: at the end, unless it was in the queue before.
+    /// Inserts a message by sequence number, so that a requeued message regains its position.
     pub(crate) fn put(&mut self, message: Message<B>) {
         self.bytes += message.size();
         let place = self.messages.partition_point(|other| other.number < message.number);
         self.messages.insert(place, message);
     }
 
-    /// Takes the first message, if its body has at most so many bytes.
+    /// Removes the first message, unless its body exceeds `bytes_max`.
     pub(crate) fn take(&mut self, bytes_max: usize) -> Option<Message<B>> {
         let message = self.messages.pop_front_if(|message| message.body.as_ref().len() <= bytes_max)?;
         self.bytes -= message.size();
         Some(message)
     }
 
-    /// Drops what has expired, from the head to the first message that has not: what is behind that one stays, as in RabbitMQ.
-    /// Gives how many.
+    /// Drops expired messages from the head, and returns their count. As in RabbitMQ, expired
+    /// messages behind a live one stay queued.
     pub(crate) fn expire(&mut self, now: Duration) -> u64 {
         self.drop_while(|_, head| head.expires.is_some_and(|at| at <= now))
     }
 
-    /// Drops the oldest until the bound holds; gives how many. What is larger than the bound goes itself, after all others.
+    /// Drops the oldest messages until the queue fits in `bound_bytes`, and returns their count. A
+    /// message larger than the limit empties the queue.
     pub(crate) fn trim(&mut self, bound_bytes: usize) -> u64 {
         self.drop_while(|bytes, _| bytes > bound_bytes)
     }

@@ -1,4 +1,4 @@
-//! What a setting's value may be, and how it is read.
+//! The types of setting values, with their parsers and validation.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -7,40 +7,41 @@ use dayfly_amqp::Secret;
 /// The type and bounds of a setting.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Kind {
-    /// A name of `a-z`, `0-9`, `-`, `_`, `.`, of 1 to so many characters.
+    /// A name made of `a-z`, `0-9`, `-`, `_` and `.`, with the given maximum length.
     Name(usize),
-    /// Names, separated by commas; in the file, a list.
+    /// Comma-separated names with the given maximum length, or a list in the settings file.
     Names(usize),
-    /// Names of machines, separated by commas; in the file, a list.
+    /// Comma-separated host names, or a list in the settings file.
     Hosts,
-    /// The same with or without ports. The component checks them further.
+    /// Comma-separated `HOST` or `HOST:PORT` entries. The component validates them further.
     Authorities,
-    /// Origins of pages (`https://shop.example`), or `*`, or `null`, separated by commas; in the file, a list.
+    /// Comma-separated web origins (`https://shop.example`, `*` or `null`), or a list in the
+    /// settings file.
     Origins,
-    /// Any text of at most so many bytes.
+    /// Any text, with the given maximum length in bytes.
     Text(usize),
-    /// A broker's URL; may hold a password.
+    /// An AMQP broker URL, which may contain a password.
     BrokerUrl,
-    /// Text that is never printed; in the file it may be a list.
+    /// Text that is never printed. The settings file also accepts a list.
     Secret,
-    /// Any entries, separated by commas. Empty ones are ignored.
+    /// Arbitrary comma-separated entries. Empty entries are ignored.
     List,
     /// A path or URL.
     Path,
     /// A socket address.
     Address,
-    /// A whole number from a range, both ends included.
+    /// An integer within an inclusive range.
     Number(u64, u64),
-    /// A number of seconds from a range, both ends included; fractions allowed.
+    /// A possibly fractional number of seconds within an inclusive range.
     Seconds(f64, f64),
-    /// One of these words.
+    /// One of the listed keywords.
     Choice(&'static [&'static str]),
-    /// On or off; as a flag it needs no value.
+    /// A boolean. As a command-line flag it needs no value.
     Switch,
 }
 
-/// A parsed value.
-#[allow(missing_docs, reason = "as in `Kind`")]
+/// The parsed value of a setting.
+#[allow(missing_docs, reason = "the variants mirror `SettingKind`")]
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
     Text(String),
@@ -53,7 +54,7 @@ pub enum Value {
 }
 
 impl Kind {
-    /// Parses a value. The error is [`Self::bound`].
+    /// Parses a value. On failure, returns the description from [`Self::bound`].
     pub fn read(self, text: &str) -> Result<Value, String> {
         let value = match self {
             Self::Name(max) => is_name(text, max).then(|| Value::Text(text.to_owned())),
@@ -123,27 +124,29 @@ fn is_host(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
-/// As browsers write it: without a path, and with a port only if it is not the usual one.
+/// Returns whether `text` looks like an `Origin` header: `scheme://authority` without a path, `*`
+/// or `null`.
 fn is_origin(text: &str) -> bool {
     let written = |rest: &str| !rest.is_empty() && !rest.contains(|c: char| "/?#@ ".contains(c) || c.is_control());
     matches!(text, "*" | "null")
         || text.split_once("://").is_some_and(|(scheme, rest)| !scheme.is_empty() && written(rest))
 }
 
-/// An address with its port. Of names only `localhost` is known, so that reading a setting asks nobody.
+/// Parses a socket address. The only accepted host name is `localhost`, so that parsing needs no
+/// DNS lookup.
 fn address(text: &str) -> Option<SocketAddr> {
     let port = text.strip_prefix("localhost:").map(str::parse::<u16>);
     port.map_or_else(|| text.parse().ok(), |port| Some((Ipv4Addr::LOCALHOST, port.ok()?).into()))
 }
 
-/// Whether this is valid for [`Kind::Name`].
+/// Returns whether `text` is a valid [`Kind::Name`] of at most `max` characters.
 pub fn is_name(text: &str, max: usize) -> bool {
     (1..=max).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-_.".contains(&b))
 }
 
 impl Value {
-    /// Converts it to JSON, with secrets masked.
+    /// Converts the value to JSON, with secrets masked.
     pub fn to_json(&self) -> serde_json::Value {
         match self {
             Self::Text(text) => text.as_str().into(),

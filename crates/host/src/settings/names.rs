@@ -1,14 +1,14 @@
-//! How each host spells a setting, and suggestions for misspelled names.
+//! Maps setting names to each host's variable names, and suggests corrections for misspellings.
 
 use super::{LAMBDA, NATIVE, table};
 
 const PREFIX: &str = "DAYFLY_";
-/// The least Jaro-Winkler similarity of a suggestion.
+/// The minimum Jaro-Winkler similarity for a name to be suggested.
 const SIMILARITY_MIN: f64 = 0.75;
-/// Variables of commands that are not in the table.
+/// Command options that have an environment variable but are not in the settings table.
 const COMMAND_VARIABLES: [&str; 4] = ["config", "management", "token", "url"];
-/// Variables of the build and the tests, and those that Kubernetes sets for a service named
-/// `dayfly`. Each also stands for the names that continue it after an underscore.
+/// `DAYFLY_*` variables that are not settings: those of the build and the tests, and those that
+/// Kubernetes sets for a service named `dayfly`. Each entry also matches `ENTRY_*`.
 const FOREIGN_VARIABLES: [&str; 13] = [
     "BENCH",
     "BLESS",
@@ -25,23 +25,23 @@ const FOREIGN_VARIABLES: [&str; 13] = [
     "WASM",
 ];
 
-/// The environment variable for a name: `DAYFLY_STORE_MIB`.
+/// Returns the environment variable for a setting name, such as `DAYFLY_STORE_MIB`.
 pub fn environment_variable(name: &str) -> String {
     format!("{PREFIX}{}", spin_variable(name).to_ascii_uppercase())
 }
 
-/// The Spin variable for a name: `store_mib`.
+/// Returns the Spin variable for a setting name, such as `store_mib`.
 pub fn spin_variable(name: &str) -> String {
     name.replace('-', "_")
 }
 
-/// The known name that is most similar to this one, if any is close.
+/// Returns the known name that is most similar to `name`, if any is close enough.
 pub fn closest<'k>(name: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     let scored = known.into_iter().map(|other| (strsim::jaro_winkler(name, other), other));
     scored.filter(|(score, _)| *score >= SIMILARITY_MIN).max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, other)| other)
 }
 
-/// A warning for each `DAYFLY_*` variable among these names that no host reads.
+/// Returns a warning for each `DAYFLY_*` variable that no host reads.
 pub fn unknown_variables(variables: impl IntoIterator<Item = String>) -> Vec<String> {
     let settings = table::used_by(NATIVE).chain(table::used_by(LAMBDA));
     let known: Vec<&str> = settings.flat_map(|setting| setting.names).copied().chain(COMMAND_VARIABLES).collect();

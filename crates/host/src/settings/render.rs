@@ -1,8 +1,8 @@
-//! Text that is generated from the table: the settings page and Spin's manifest.
+//! Generates the settings reference page and Spin's manifest entries from the settings table.
 
 use super::{Default, Kind, SPIN, Setting, spin_variable, table};
 
-/// The body of `docs/reference/settings.md`.
+/// Renders the body of `docs/reference/settings.md`.
 pub fn manual() -> String {
     let mut page = String::new();
     for section in table::ALL.chunk_by(|a, b| a.heading == b.heading) {
@@ -31,14 +31,15 @@ fn row(setting: &Setting) -> String {
     )
 }
 
-/// The entries of `[variables]` in `spin.toml`.
+/// Renders the `[variables]` entries of `spin.toml`.
 pub fn spin_variables() -> String {
     let mut text = String::new();
     for setting in table::used_by(SPIN) {
         let (kind, default) = setting.on(SPIN);
         let value = match default {
             _ if kind == Kind::BrokerUrl => "required = true".to_owned(),
-            // A default under one name would hide a value that is given under another.
+            // Settings with aliases get an empty default, since a default under one name would
+            // shadow a value set under another.
             Default::Is(value) if setting.names.len() == 1 => format!("default = {value:?}"),
             Default::Is(_) | Default::Described(_) => "default = \"\"".to_owned(),
         };
@@ -52,7 +53,7 @@ pub fn spin_variables() -> String {
     text
 }
 
-/// The entries that pass those variables to the guest.
+/// Renders the `spin.toml` entries that pass the variables to the guest component.
 pub fn spin_bindings() -> String {
     let names = table::used_by(SPIN).flat_map(|setting| setting.names).map(|name| spin_variable(name));
     names.map(|name| format!("{name} = \"{{{{ {name} }}}}\"\n")).collect()

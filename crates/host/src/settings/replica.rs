@@ -1,15 +1,16 @@
-//! The settings that every host passes to the component and the broker, in their units.
+//! The settings that every host passes to the component and the broker, converted to bytes and
+//! milliseconds.
 
 use dayfly_amqp::QueueType;
 
 use super::{NATIVE, SettingError, Values, table};
 
-/// The least default size of the broker log.
+/// The minimum default size of the broker log.
 const LOG_MIB_MIN: u64 = 512;
-/// How many full stores the broker log holds by default (`wit/lifecycle.wit`).
+/// The default size of the broker log as a multiple of the store size (see `wit/lifecycle.wit`).
 const LOG_STORES: u64 = 8;
 
-/// The settings that all replicas have.
+/// The settings common to replicas on all hosts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the settings table documents them")]
 pub struct ReplicaSettings {
@@ -30,7 +31,7 @@ pub struct ReplicaSettings {
 }
 
 impl ReplicaSettings {
-    /// Converts the values, and checks those that depend on each other.
+    /// Converts the parsed values, and checks the constraints between settings.
     pub fn new(values: &Values) -> Result<Self, SettingError> {
         let small = |setting| u32::try_from(values.number(setting)).expect("the table bounds it");
         if small(&table::REPAIR_KIB) < small(&table::FRAME_KIB) {
@@ -57,10 +58,11 @@ impl ReplicaSettings {
     }
 }
 
-/// The size of the broker log in MiB, or 0 if there is none.
+/// Returns the size of the broker log in MiB, or 0 if the log is disabled.
 pub fn log_mib(values: &Values) -> u64 {
     let is_on = values.switch(&table::LOG);
-    // A flag must be able to override a size in the file. Other hosts have only one source.
+    // On native hosts, a flag that disables the log must override a size in the settings file.
+    // Other hosts have only one source of settings.
     let is_turned_off = values.host == NATIVE && !is_on && values.is_given(&table::LOG);
     match values.number_given(&table::LOG_MIB) {
         Some(mib @ 1..) if !is_turned_off => mib,

@@ -6,45 +6,45 @@ use super::Kind;
 pub const LAMBDA: &str = "lambda";
 /// The Spin host, in [`Setting::users`].
 pub const SPIN: &str = "spin";
-/// Stands for all commands of the `dayfly` binary.
+/// Matches every command of the `dayfly` binary.
 pub const NATIVE: &str = "native";
 
-/// The value of a setting that is not given.
+/// The default of a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Default {
-    /// This value.
+    /// A fixed default value.
     Is(&'static str),
-    /// No fixed value. The text describes what happens instead.
+    /// No fixed value. The text describes the default behavior for the help.
     Described(&'static str),
 }
 
 /// A setting with its names, bounds, default and help.
 #[derive(Debug, PartialEq)]
 pub struct Setting {
-    /// Its stable name, which `dayfly config --json` reports.
+    /// The stable name, which `dayfly config --json` reports.
     pub key: &'static str,
     /// Every accepted name, in order of precedence. The first is the documented one.
     pub names: &'static [&'static str],
-    /// The placeholder for its value in the help.
+    /// The placeholder for the value in the help.
     pub value_name: &'static str,
-    /// Its type and bounds.
+    /// The value's type and bounds.
     pub kind: Kind,
-    /// Its default.
+    /// The default value, unless the host overrides it.
     pub default: Default,
-    /// Hosts that have another type or default.
+    /// Per-host overrides of the type and default.
     pub overrides: &'static [(&'static str, Kind, Default)],
-    /// What it does, and how to choose it.
+    /// The help text: what the setting does and how to choose a value.
     pub help: &'static str,
-    /// Its section in the help.
+    /// The help section in which the setting is listed.
     pub heading: &'static str,
-    /// The commands and hosts that read it.
+    /// The commands and hosts that read the setting.
     pub users: &'static [&'static str],
-    /// A switch without which it has no effect.
+    /// A boolean setting that must be enabled for this setting to take effect.
     pub needs: Option<&'static Setting>,
 }
 
 impl Default {
-    /// The text for the help.
+    /// Returns the default as shown in the help.
     pub fn text(self) -> &'static str {
         match self {
             Self::Is("") => "none",
@@ -54,23 +54,23 @@ impl Default {
 }
 
 impl Setting {
-    /// The commands of the `dayfly` binary that read it.
+    /// Returns the commands of the `dayfly` binary that read this setting.
     pub fn commands(&self) -> Vec<&'static str> {
         self.users.iter().copied().filter(|user| ![LAMBDA, SPIN].contains(user)).collect()
     }
 
-    /// Whether this command or host reads it.
+    /// Returns whether the given command or host reads this setting.
     pub fn is_used_by(&self, user: &str) -> bool {
         self.users.contains(&user) || (user == NATIVE && !self.commands().is_empty())
     }
 
-    /// Its type and default on a host.
+    /// Returns the setting's type and default on the given host.
     pub fn on(&self, host: &str) -> (Kind, Default) {
         let found = self.overrides.iter().find(|(other, ..)| *other == host);
         found.map_or((self.kind, self.default), |(_, kind, default)| (*kind, *default))
     }
 
-    /// The help, followed by the range of a number.
+    /// Returns the help text, followed by the valid range for numeric settings.
     pub fn long_help(&self) -> String {
         match self.kind {
             Kind::Number(min, max) if max < u64::MAX => format!("{}. Range: {min} to {max}", self.help),

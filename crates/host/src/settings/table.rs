@@ -10,13 +10,13 @@ use super::{LAMBDA, SPIN, Setting};
 /// The default of [`RETENTION`], except in an ephemeral cluster.
 pub const RETENTION_SECONDS: u64 = 7_200;
 
-/// The settings that a command or host reads.
+/// Returns the settings that a command or host reads.
 pub fn used_by(user: &str) -> impl Iterator<Item = &'static Setting> {
     ALL.iter().copied().filter(move |setting| setting.is_used_by(user))
 }
 
-/// Each entry has the names, the placeholder and the users; the type and default; the hosts that
-/// differ in those; and the help.
+/// Declares one static per setting, and the list `ALL`. Each entry consists of the names, the value
+/// placeholder and the users; the type and default; per-host overrides; and the help text.
 macro_rules! settings {
     ($($heading:literal {$(
         $name:ident $(needs $needs:ident)?:

@@ -1,4 +1,4 @@
-//! Parsed settings, each with its source.
+//! A host's parsed settings, each with the source that it came from.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,18 +20,18 @@ impl From<SettingError> for String {
     }
 }
 
-/// Where a value came from.
+/// The source of a setting's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// A flag of the `dayfly` binary.
     Flag(&'static str),
-    /// One of its environment variables.
+    /// An environment variable of the `dayfly` binary.
     Environment(String),
-    /// A line of its settings file, counted from 1.
+    /// The settings file, with a 1-based line number.
     File(PathBuf, usize),
-    /// A variable of a host that has no other source.
+    /// A variable on Lambda or Spin, where variables are the only source.
     Variable(String),
-    /// The table.
+    /// The default from the settings table.
     Default,
 }
 
@@ -58,8 +58,10 @@ impl fmt::Display for Origin {
     }
 }
 
-/// The settings of one host. An accessor panics if the table gives the setting another type. One
-/// that returns no `Option` also panics if there is no default.
+/// The parsed settings of one host.
+///
+/// Accessors panic if the setting has a different type. Those that do not return an `Option` also
+/// panic if the setting is unset and has no default.
 #[derive(Clone, Debug)]
 pub struct Values {
     pub(super) host: &'static str,
@@ -67,7 +69,8 @@ pub struct Values {
 }
 
 impl Values {
-    /// Reads the settings of a host. `lookup` gets each name of a setting until it returns a value.
+    /// Reads and validates a host's settings. `lookup` is called with each name of a setting until
+    /// it returns a value.
     pub fn read(host: &'static str, lookup: impl Fn(&str) -> Option<(String, Origin)>) -> Result<Self, SettingError> {
         let mut values = BTreeMap::new();
         for setting in table::used_by(host) {
@@ -89,12 +92,12 @@ impl Values {
         self
     }
 
-    /// Whether the user has set it.
+    /// Returns whether the user set this setting explicitly.
     pub fn is_given(&self, setting: &Setting) -> bool {
         self.get(setting).is_some_and(|(_, origin)| *origin != Origin::Default)
     }
 
-    /// The value and its source.
+    /// Returns a setting's value and source, or `None` if it is unset and has no default.
     pub fn get(&self, setting: &Setting) -> Option<(&Value, &Origin)> {
         self.values.get(setting.key).map(|(value, origin)| (value, origin))
     }
@@ -104,74 +107,74 @@ impl Values {
         Some(read(value).unwrap_or_else(|| panic!("{} is of another kind: {value:?}", setting.key)))
     }
 
-    /// An integer that may be unset.
+    /// Returns an integer setting, or `None` if it has no value.
     pub fn number_given(&self, setting: &Setting) -> Option<u64> {
         self.typed(setting, |value| if let Value::Number(number) = value { Some(*number) } else { None })
     }
 
-    /// An integer.
+    /// Returns an integer setting that has a default.
     pub fn number(&self, setting: &Setting) -> u64 {
         self.number_given(setting).expect("it has a default")
     }
 
-    /// A number of seconds that may be unset.
+    /// Returns a duration setting in seconds, or `None` if it has no value.
     pub fn seconds_given(&self, setting: &Setting) -> Option<f64> {
         self.typed(setting, |value| if let Value::Seconds(seconds) = value { Some(*seconds) } else { None })
     }
 
-    /// A number of seconds.
+    /// Returns a duration setting that has a default, in seconds.
     pub fn seconds(&self, setting: &Setting) -> f64 {
         self.seconds_given(setting).expect("it has a default")
     }
 
-    /// A string that may be unset.
+    /// Returns a string setting, or `None` if it has no value.
     pub fn text_given(&self, setting: &Setting) -> Option<&str> {
         self.typed(setting, |value| if let Value::Text(text) = value { Some(text.as_str()) } else { None })
     }
 
-    /// A string.
+    /// Returns a string setting that has a default.
     pub fn text(&self, setting: &Setting) -> &str {
         self.text_given(setting).expect("it has a default")
     }
 
-    /// A secret that may be unset.
+    /// Returns a secret setting, or `None` if it has no value.
     pub fn secret_given(&self, setting: &Setting) -> Option<&Secret> {
         self.typed(setting, |value| if let Value::Secret(secret) = value { Some(secret) } else { None })
     }
 
-    /// A list that may be unset.
+    /// Returns a list setting, or `None` if it has no value.
     pub fn list_given(&self, setting: &Setting) -> Option<&[String]> {
         self.typed(setting, |value| if let Value::List(list) = value { Some(list.as_slice()) } else { None })
     }
 
-    /// A list.
+    /// Returns a list setting that has a default.
     pub fn list(&self, setting: &Setting) -> &[String] {
         self.list_given(setting).expect("it has a default")
     }
 
-    /// A socket address.
+    /// Returns a socket address setting that has a default.
     pub fn address(&self, setting: &Setting) -> SocketAddr {
         let address = |value: &Value| if let Value::Address(address) = value { Some(*address) } else { None };
         self.typed(setting, address).expect("it has a default")
     }
 
-    /// The value of a switch; off, if the command has none.
+    /// Returns a boolean setting, or `false` if the command does not use it.
     pub fn switch(&self, setting: &Setting) -> bool {
         self.typed(setting, |value| if let Value::Switch(on) = value { Some(*on) } else { None }).unwrap_or(false)
     }
 
-    /// A string that the user must set.
+    /// Returns a mandatory string setting, or an error if it is missing.
     pub fn required_text(&self, setting: &Setting) -> Result<&str, SettingError> {
         let missing = || SettingError(format!("{} is missing: it {}", self.name(setting), setting.kind.bound()));
         self.text_given(setting).ok_or_else(missing)
     }
 
-    /// How long a request on Lambda or Spin waits for the bootstrap, in milliseconds.
+    /// Returns how long a request on Lambda or Spin waits for the bootstrap, in milliseconds.
     pub fn fill_ms(&self) -> u64 {
         self.number_given(&table::FILL_SECONDS).map_or(self.number(&table::FILL_MS), |seconds| 1_000 * seconds)
     }
 
-    /// How this host spells a setting.
+    /// Returns the name of a setting as users write it on this host.
     pub fn name(&self, setting: &Setting) -> String {
         match self.host {
             LAMBDA => environment_variable(setting.key),
@@ -180,7 +183,7 @@ impl Values {
         }
     }
 
-    /// An error for a value that fails a further check.
+    /// Builds an error, naming the value's source, for a setting that fails additional validation.
     pub fn reject(&self, setting: &Setting, reason: &str) -> SettingError {
         self.get(setting).map_or(&Origin::Default, |(_, origin)| origin).reject(&self.name(setting), reason)
     }

@@ -4,13 +4,14 @@ use std::collections::VecDeque;
 
 use super::bundle::{BUNDLE_BYTES_MAX, Part};
 
-/// The most bytes of deltas to keep while the store is failing. A checkpoint replaces more.
+/// The maximum size of the deltas kept while the store is failing. Beyond it, they are dropped and
+/// a checkpoint is required.
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
 
-/// The changes that were taken from the component and are not stored yet. They are numbered from 1.
+/// The changes taken from the component's journal that are not stored yet, numbered from 1.
 #[derive(Default)]
 pub struct Backlog {
-    /// The last deltas, up to number `recorded`.
+    /// The unstored deltas, oldest first. The last has the number `recorded`.
     deltas: VecDeque<Vec<Part>>,
     recorded: u64,
     /// All changes up to this number are stored.
@@ -20,27 +21,27 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Whether all recorded changes are stored.
+    /// Returns whether all recorded changes are stored.
     pub fn is_empty(&self) -> bool {
         self.stored == self.recorded
     }
 
-    /// The number of the last recorded change.
+    /// Returns the number of the last recorded change.
     pub fn recorded(&self) -> u64 {
         self.recorded
     }
 
-    /// Whether the changes up to this number are stored.
+    /// Returns whether all changes up to number `last` are stored.
     pub fn has_stored(&self, last: u64) -> bool {
         self.stored >= last
     }
 
-    /// Whether some unstored change has no delta.
+    /// Returns whether an unstored change has no delta, so that a checkpoint is required.
     pub fn needs_checkpoint(&self) -> bool {
         self.needs_checkpoint > self.stored
     }
 
-    /// Adds a result of `journal.take`.
+    /// Records a result of `journal.take`. `None` means that the change has no delta.
     pub fn push(&mut self, delta: Option<Vec<Part>>) {
         if delta.as_ref().is_some_and(Vec::is_empty) {
             return;
@@ -71,7 +72,7 @@ impl Backlog {
         (parts, last)
     }
 
-    /// Drops the deltas up to this number.
+    /// Marks the changes up to number `last` as stored, and drops their deltas.
     pub fn note_stored(&mut self, last: u64) {
         self.stored = last;
         while self.deltas.len() as u64 > self.recorded - last {

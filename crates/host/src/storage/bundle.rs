@@ -1,48 +1,49 @@
-//! Several checkpoint parts in one value: a version, and for each part its name and its chunk, with their lengths before
-//! them.
+//! The bundle format, which packs several checkpoint parts into one value: a version byte, followed
+//! by each part's length-prefixed key and length-prefixed chunk.
 
 use std::collections::BTreeSet;
 
-/// The most bytes of a bundle, unless one part alone is longer: DynamoDB takes 400 KB, the key included, and no other store of Spin
-/// less.
+/// The maximum size of a bundle, unless a single part is larger. DynamoDB has the lowest limit of
+/// Spin's stores, at 400 KB including the key.
 pub const BUNDLE_BYTES_MAX: usize = 384 << 10;
 
-/// The first byte of a bundle.
+/// The format version, stored in the first byte of a bundle.
 const VERSION: u8 = 1;
 
 /// A piece of a component's state (`checkpoint.part` of the WIT).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// Its name: the writer, a hyphen, and which of the writer's parts it is.
+    /// The part's name: the writer id, a hyphen, and a suffix that identifies the part.
     pub key: String,
     /// The encoded chunk.
     pub chunk: Vec<u8>,
 }
 
 impl Part {
-    /// The writer whose dots it tells of.
+    /// Returns the id of the writer whose dots this part covers.
     pub fn writer(&self) -> &str {
         self.key.split('-').next().unwrap_or_default()
     }
 
-    /// Whether it comes from `journal.take`, and so adds to earlier parts without replacing any.
+    /// Returns whether this part is a delta from `journal.take`, which adds to earlier parts
+    /// instead of replacing one.
     pub fn is_delta(&self) -> bool {
         self.key.ends_with("-delta")
     }
 
-    /// How many bytes it takes in a bundle.
+    /// Returns the part's encoded size in a bundle.
     pub fn stored_bytes(&self) -> usize {
         1 + self.key.len() + 4 + self.chunk.len()
     }
 }
 
-/// A bundle to be stored.
+/// An encoded bundle, with the writers whose parts it contains.
 pub(super) struct Bundle {
     pub(super) bytes: Vec<u8>,
     pub(super) writers: BTreeSet<String>,
 }
 
-/// Puts parts into bundles, in their order.
+/// Packs parts in order into bundles of at most `BUNDLE_BYTES_MAX` bytes.
 pub(super) fn encode(parts: impl Iterator<Item = Part>) -> Vec<Bundle> {
     let mut bundles: Vec<Bundle> = Vec::new();
     for part in parts {
@@ -60,7 +61,7 @@ pub(super) fn encode(parts: impl Iterator<Item = Part>) -> Vec<Bundle> {
     bundles
 }
 
-/// Appends one bundle of all these parts, for a store that takes values of any length.
+/// Appends a single bundle with all `parts` to `bytes`, regardless of the size limit.
 pub fn encode_whole(bytes: &mut Vec<u8>, parts: Vec<Part>) {
     bytes.reserve_exact(1 + parts.iter().map(Part::stored_bytes).sum::<usize>());
     bytes.push(VERSION);
@@ -69,14 +70,14 @@ pub fn encode_whole(bytes: &mut Vec<u8>, parts: Vec<Part>) {
 
 fn append(bytes: &mut Vec<u8>, part: &Part) {
     let key_length = u8::try_from(part.key.len()).expect("a name has at most 64 characters");
-    let chunk_length = u32::try_from(part.chunk.len()).expect("an instance has less memory");
+    let chunk_length = u32::try_from(part.chunk.len()).expect("a chunk fits in 32-bit WebAssembly memory");
     bytes.push(key_length);
     bytes.extend_from_slice(part.key.as_bytes());
     bytes.extend_from_slice(&chunk_length.to_le_bytes());
     bytes.extend_from_slice(&part.chunk);
 }
 
-/// The parts of a bundle; none if it is broken or of another version.
+/// Decodes a bundle. Returns `None` if it is corrupt or has an unknown version.
 pub fn decode(bytes: &[u8]) -> Option<Vec<Part>> {
     let (version, mut rest) = bytes.split_first()?;
     if *version != VERSION {

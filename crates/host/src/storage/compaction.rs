@@ -11,7 +11,7 @@ use super::bundle::{BUNDLE_BYTES_MAX, Part};
 
 /// How many small blobs may accumulate. Each costs a starting replica one request.
 const SMALL_MAX: usize = 16;
-/// A blob below this size is small, however small the state is.
+/// A blob below this size always counts as small, regardless of the size of the state.
 const SMALL_BYTES_MIN: usize = 16 << 10;
 /// Small blobs are concatenated if rewriting their writers would upload this many times as much.
 const REWRITE_FACTOR_MAX: usize = 4;
@@ -19,26 +19,26 @@ const REWRITE_FACTOR_MAX: usize = 4;
 /// Writer ids, as they appear in the keys of parts.
 pub type Writers = BTreeSet<String>;
 
-/// Returns the writers that these parts name.
+/// Returns the writers to which these parts belong.
 pub fn writers_of(parts: &[Part]) -> Writers {
     parts.iter().map(|part| part.writer().to_owned()).collect()
 }
 
-/// The thresholds that suit a kind of store.
+/// Compaction thresholds for one kind of store.
 #[derive(Clone, Copy)]
 pub struct Tuning {
-    /// How many outdated bytes are tolerated for a state of the given size.
+    /// Returns the number of outdated bytes to tolerate for a live state of the given size.
     waste_max: fn(usize) -> usize,
-    /// The size at which a rewrite is split into several blobs, if there is one.
+    /// The size at which a rewrite is split into several blobs, or `None` for no limit.
     blob_bytes_max: Option<usize>,
 }
 
 impl Tuning {
-    /// For objects of any size, where each request is billed.
+    /// Thresholds for object stores, where size is unlimited but each request is billed.
     pub const OBJECT_STORE: Self = Self { waste_max: |live| live / 2 + SMALL_BYTES_MIN, blob_bytes_max: None };
 
-    /// For values of bounded size. Spin's instances start often and each reads all values, so a
-    /// state that is cheap to rewrite is kept almost free of waste.
+    /// Thresholds for stores with a value size limit. Spin instances start often and each reads all
+    /// values, so a state that is cheap to rewrite is kept almost free of outdated data.
     pub const KEY_VALUE: Self = Self {
         waste_max: |live| if live <= BUNDLE_BYTES_MAX / 2 { live / 32 } else { live + (1 << 20) },
         blob_bytes_max: Some(BUNDLE_BYTES_MAX),
@@ -47,15 +47,15 @@ impl Tuning {
 
 /// A stored object or value.
 pub struct Blob<'a, K> {
-    /// Identifies it to the caller.
+    /// The caller's identifier for the blob.
     pub key: K,
-    /// Its stored size.
+    /// The stored size in bytes.
     pub bytes: usize,
-    /// The writers that it names. `None` if the replica has not loaded it.
+    /// The writers whose parts the blob contains. `None` if the replica has not loaded it.
     pub writers: Option<&'a Writers>,
 }
 
-/// The replica's side of a compaction.
+/// A summary of the replica's in-memory state, as input for planning a compaction.
 pub struct LiveState<'a> {
     /// The stored size of each part of the state, by its key.
     pub part_bytes: &'a BTreeMap<String, usize>,
@@ -65,10 +65,10 @@ pub struct LiveState<'a> {
     pub retired: &'a Writers,
 }
 
-/// A compaction that is due.
+/// A compaction plan.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Compaction<K> {
-    /// What to store again from the replica's state, which drops outdated entries.
+    /// The parts to store again from the replica's state, which drops outdated entries.
     pub rewrite: Rewrite,
     /// A much cheaper alternative for stores without a size limit: replace these blobs, given with
     /// their sizes, by their concatenation.
@@ -78,14 +78,14 @@ pub struct Compaction<K> {
 /// The writers whose parts are stored again.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Rewrite {
-    /// The whole state.
+    /// Rewrite the whole state.
     All,
-    /// Only these.
+    /// Rewrite only the parts of these writers.
     Of(Writers),
 }
 
 impl<K: Clone + Ord> Compaction<K> {
-    /// Replaces every loaded blob.
+    /// A full compaction, which replaces every loaded blob.
     pub const FULL: Self = Self { rewrite: Rewrite::All, concatenate: None };
 
     /// Returns a compaction if there is too much waste, if small blobs should be merged, or if a
@@ -97,7 +97,8 @@ impl<K: Clone + Ord> Compaction<K> {
             return Some(Self::FULL);
         }
         let (small, tolerated) = match tuning.blob_bytes_max {
-            // Splitting leaves small blobs of its own, so a limit on their number might never be met.
+            // Splitting itself produces small blobs, so a limit on their number might never be met.
+            // Use size tiers instead.
             Some(bytes_max) => (lowest_tiers(blobs, state.unsaved_bytes, bytes_max / 2), 0),
             None => {
                 let small_bytes = (live / SMALL_MAX).max(SMALL_BYTES_MIN);
@@ -162,8 +163,8 @@ fn smallest<K: Clone + Ord>(mut blobs: Vec<&Blob<'_, K>>) -> Vec<(K, usize)> {
     picked
 }
 
-/// Picks the blobs that are at most twice as large as all that is being written so far, as in
-/// size-tiered compaction. The number of small blobs stays logarithmic.
+/// Picks blobs in order of size while each is at most twice the total written so far, as in
+/// size-tiered compaction. This keeps the number of small blobs logarithmic.
 fn lowest_tiers<'b, 'a, K>(blobs: &'b [Blob<'a, K>], mut written: usize, bytes_max: usize) -> Vec<&'b Blob<'a, K>> {
     let mut blobs = Vec::from_iter(blobs);
     blobs.sort_by_key(|blob| blob.bytes);

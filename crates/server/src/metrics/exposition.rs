@@ -1,9 +1,9 @@
-//! Prometheus' text format, version 0.0.4: families of samples, each with its help and its type.
+//! A writer for version 0.0.4 of the Prometheus text exposition format.
 
 /// A Prometheus metric type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Type {
-    /// A number that only grows, until its process or replica ends. Its name ends in `_total`.
+    /// A value that only increases until its process or replica stops. Its name ends in `_total`.
     Counter,
     /// A value that can rise and fall.
     Gauge,
@@ -23,7 +23,7 @@ impl Type {
 
 pub type Label<'a> = (&'a str, &'a str);
 
-/// A text that grows by families. All samples of a family have to be written before the next family begins.
+/// Builds a Prometheus metrics page. Write all samples of a family before starting the next family.
 #[derive(Debug, Default)]
 pub struct Exposition {
     text: String,
@@ -37,7 +37,8 @@ impl Exposition {
         self.line(&format!("# TYPE {name} {}", kind.word()));
     }
 
-    /// Writes a sample of the family that was begun last. Of a histogram the name has the suffix of the part.
+    /// Writes a sample of the current family. For a histogram, `name` must include the suffix, such
+    /// as `_sum`.
     pub fn sample(&mut self, name: &str, labels: &[Label<'_>], value: f64) {
         let label = |(label, value): &Label<'_>| {
             let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
@@ -48,8 +49,10 @@ impl Exposition {
         self.line(&format!("{name}{labels} {}", number(value)));
     }
 
-    /// Writes a histogram's samples: the upper bounds, ascending, with how many fell into each bucket and not into an
-    /// earlier one; how many were greater than all; and the sum of all.
+    /// Writes the samples of a histogram.
+    ///
+    /// `buckets` holds ascending upper bounds with non-cumulative counts. `beyond` counts the
+    /// observations above the last bound, and `sum` is the total of all observations.
     pub fn histogram(&mut self, name: &str, labels: &[Label<'_>], buckets: &[(f64, u64)], beyond: u64, sum: f64) {
         let mut count = 0;
         for (bound, within) in buckets.iter().copied().chain([(f64::INFINITY, beyond)]) {

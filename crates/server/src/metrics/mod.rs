@@ -1,7 +1,8 @@
-//! `/metrics`: what a process of replicas tells Prometheus.
+//! The Prometheus metrics served at `/metrics`.
 //!
-//! `exposition` knows the text format; `observed` knows what is told of replicas. What the component knows comes from its
-//! `GET /v1/status`, what the host knows from the replica's report and traffic.
+//! `exposition` writes the text format, and `observed` defines the per-replica metrics. Component
+//! metrics come from `GET /v1/status`, and host metrics from the replica's report and traffic
+//! counters.
 
 mod exposition;
 mod observed;
@@ -18,7 +19,7 @@ pub use observed::{ClockOff, Observed, Status, Usage, write as write_replicas};
 
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
-/// How many requests were answered, by the class of their status.
+/// Counts of HTTP responses by status class.
 #[derive(Debug, Default)]
 pub struct Answers([AtomicU64; CLASSES.len()]);
 
@@ -44,7 +45,7 @@ pub fn write_process(page: &mut Exposition, answers: &Answers) {
 }
 
 fn resident_bytes() -> Option<u64> {
-    // In kB whatever the size of pages is, unlike `statm`.
+    // Unlike `statm`, `status` reports kB and so does not depend on the page size.
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)
@@ -56,7 +57,8 @@ pub fn peeking(path: &str, query: &str) -> Request {
     Request { method, path, query, headers: Vec::new(), body: Vec::new() }
 }
 
-/// What a replica says of itself; none while it is frozen, or if it does not answer in time.
+/// Queries a replica's `/v1/status`. Returns `None` if it is frozen or does not respond within
+/// `limit`.
 pub async fn status_within(replica: &Replica, limit: Duration) -> Option<Status> {
     let answer = timeout(limit, replica.peek(peeking("/v1/status", ""))).await.ok()??;
     serde_json::from_slice(&answer.body).ok()
@@ -66,6 +68,6 @@ pub async fn status_within(replica: &Replica, limit: Duration) -> Option<Status>
 mod tests {
     #[test]
     fn linux_tells() {
-        assert!(super::resident_bytes().expect("it is told") > 100_000);
+        assert!(super::resident_bytes().expect("Linux reports VmRSS") > 100_000);
     }
 }

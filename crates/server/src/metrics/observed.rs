@@ -1,4 +1,4 @@
-//! What is known of a replica, and the families that tell it.
+//! Defines the per-replica Prometheus metrics and the status data from which they are computed.
 
 use std::collections::BTreeMap;
 
@@ -7,37 +7,38 @@ use serde::Deserialize;
 
 use super::exposition::{Exposition, Label, Type};
 
-/// With more replicas than this in a process they are told together, so that the number of series stays bounded.
+/// Above this number of replicas in a process, their metrics are aggregated to bound the number of
+/// series.
 pub const SERIES_REPLICAS_MAX: usize = 64;
 
-/// What is read of `GET /v1/status`. A replica that is frozen is not asked.
+/// The fields of `GET /v1/status` that the host uses. Frozen replicas are not queried.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[allow(missing_docs, reason = "docs/reference/http-api.md describes these fields of `/v1/status`")]
 pub struct Status {
-    /// The digest of its state: equal roots mean equal states.
+    /// The state digest. Equal digests mean equal states.
     pub root: String,
-    /// Whether it has been handed the whole database.
+    /// Whether the replica has finished bootstrapping.
     pub complete: bool,
     pub entries: u64,
     pub keys: u64,
     pub writers: u64,
     pub store_bytes: u64,
-    /// None: the component does not report it.
+    /// Memory usage, or `None` if the component is too old to report it.
     pub usage: Option<Usage>,
     pub unsettled: u64,
     pub repair: Repair,
     pub dropped: BTreeMap<String, u64>,
-    /// The replicas whose clocks it found to differ from its own by more than is allowed for.
+    /// The peers whose clock skew from this replica exceeds the tolerance.
     pub clocks_off: Vec<ClockOff>,
-    /// None: the component is earlier than folding.
+    /// Folding statistics, or `None` if the component predates folding.
     pub folding: Option<Folding>,
-    /// None, as the two below: the component is earlier than views.
+    /// View statistics. This and the next two fields are `None` if the component predates views.
     pub views: Option<Views>,
     pub triggers: Option<Triggers>,
     pub leases: Option<Leases>,
 }
 
-/// What fills the store, and the limits, in bytes.
+/// The store's memory usage by category, and its limits, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[allow(missing_docs, reason = "docs/reference/http-api.md describes these fields of `/v1/status`")]
 pub struct Usage {
@@ -80,7 +81,8 @@ pub struct Folding {
     inherited: u64,
 }
 
-/// What folding may wait for. Each always has a series, so that an alarm can ask for how long it has been 1.
+/// The reasons for which folding can be blocked. Each always has a series, so that an alert can
+/// check how long it has been 1.
 const FOLDING_WAITS: [&str; 6] = ["member", "clock", "repair", "broker", "agreement", "stored_state"];
 
 /// A peer whose clock differs by more than the allowed skew.
@@ -88,7 +90,7 @@ const FOLDING_WAITS: [&str; 6] = ["member", "clock", "repair", "broker", "agreem
 pub struct ClockOff {
     /// The peer's name.
     pub name: String,
-    /// By how many milliseconds it is ahead; below 0: behind.
+    /// How far the peer's clock is ahead, in milliseconds. Negative if it is behind.
     pub ahead_ms: i64,
 }
 
@@ -106,11 +108,11 @@ pub struct Repair {
 pub struct Observed {
     /// The replica's name.
     pub name: String,
-    /// Its status as the engine sees it.
+    /// The engine's report on the replica.
     pub report: Report,
-    /// Its broker traffic.
+    /// The replica's broker traffic counters.
     pub traffic: Traffic,
-    /// What it tells of itself; none while it is frozen, or if it did not answer in time.
+    /// The component's status, or `None` if the replica is frozen or did not respond in time.
     pub status: Option<Status>,
 }
 
@@ -126,7 +128,8 @@ enum Together {
     Greatest,
 }
 
-/// A family with one value a replica; none: unknown now. A counter's name ends in `_total`.
+/// A per-replica metric: its name, aggregation, help text, and a getter that returns `None` if the
+/// value is unknown. Names ending in `_total` are counters.
 type Family = (&'static str, Together, &'static str, fn(&Observed) -> Option<f64>);
 
 macro_rules! families {
@@ -229,7 +232,7 @@ const FAMILIES: &[Family] = families! {
         "Awake periods that the replica has begun.";
 };
 
-/// Volumes of a replica's frames: direction, route, and how many.
+/// Returns a replica's frame volumes, each labeled with its direction and route.
 fn volumes(traffic: &Traffic) -> [(&'static str, &'static str, Volume); 9] {
     let Traffic { sent, received, replayed, .. } = traffic;
     [
@@ -238,7 +241,7 @@ fn volumes(traffic: &Traffic) -> [(&'static str, &'static str, Volume); 9] {
         ("sent", "anyone", sent.anyone),
         ("sent", "combiner", sent.combiner),
         ("sent", "log", sent.log),
-        // What came from the fan-out and what was for this one alone lie in one queue, and the host looks into neither.
+        // Broadcasts and direct messages share the inbox, and the host cannot distinguish them.
         ("received", "inbox", received.inbox),
         ("received", "anyone", received.anyone),
         ("received", "combiner", received.combiner),
@@ -248,7 +251,7 @@ fn volumes(traffic: &Traffic) -> [(&'static str, &'static str, Volume); 9] {
 
 /// Writes the metrics of each replica.
 pub fn write(page: &mut Exposition, replicas: &[Observed]) {
-    // Each group has one series: a replica, or all of them.
+    // Each group yields one series: a single replica, or all replicas if there are too many.
     let groups: Vec<(Vec<Label<'_>>, &[Observed])> = if replicas.len() <= SERIES_REPLICAS_MAX {
         replicas.iter().map(|seen| (vec![("replica", seen.name.as_str())], std::slice::from_ref(seen))).collect()
     } else {

@@ -1,4 +1,4 @@
-//! What a broker says, as bytes.
+//! Builders for the encoded AMQP frames that a broker sends in the session tests.
 
 use amq_protocol::frame::{AMQPContentHeader, AMQPFrame, WriteContext, gen_frame};
 use amq_protocol::protocol::basic::{AMQPMethod as Basic, AMQPProperties};
@@ -55,7 +55,7 @@ pub fn channels_open() -> Vec<u8> {
     [channel_open_ok(PUBLISH), select_ok(PUBLISH), channel_open_ok(CONSUME)].concat()
 }
 
-/// The answers to the declarations.
+/// Encodes the replies to the exchange and queue declarations.
 pub fn all_declared(backlog: u32, consumers: u32, servers: u32) -> Vec<u8> {
     let bind_ok = || method(CONSUME, AMQPClass::Queue(queue::AMQPMethod::BindOk(queue::BindOk {})));
     [

@@ -1,4 +1,4 @@
-//! Random calls, and what must hold after each.
+//! A property test that applies random calls to the broker and checks its invariants after each.
 
 use std::collections::BTreeSet;
 
@@ -9,11 +9,11 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 
-/// The replicas are 0, 1 and 2.
+/// The number of replicas. They are named 0, 1 and 2.
 const REPLICAS: u8 = 3;
 const RETENTION: Duration = Duration::from_millis(100);
 
-/// So narrow that each bound is met all the time. A message has a size of 64 to 84.
+/// Limits small enough to be hit constantly. Test messages count as 64 to 84 bytes.
 const BOUNDS: Bounds = Bounds {
     inbox_bytes: 400,
     anyone_bytes: 300,
@@ -36,7 +36,7 @@ enum Call {
         copies: usize,
     },
     Take(u8),
-    /// Acknowledges one of the messages that are taken, whoever has it.
+    /// Acknowledges one of the outstanding deliveries of any replica.
     Acknowledge(Index),
     Wait(u64),
 }
@@ -59,19 +59,19 @@ fn any_call() -> impl Strategy<Value = Call> {
     ]
 }
 
-/// A broker with what its users know.
+/// The broker under test, with a model of what its clients have observed.
 struct Bench {
     broker: Broker<u8, Vec<u8>>,
     now: Duration,
-    /// Who has taken which copy under which tag.
+    /// Outstanding deliveries by tag, as (replica, copy number).
     taken: BTreeMap<u64, (u8, u64)>,
-    /// Copies that were taken at some time.
+    /// The numbers of all copies that were ever delivered.
     seen: BTreeSet<u64>,
-    /// Copies that have not ended.
+    /// The numbers of the copies that are queued or unacknowledged.
     present: BTreeSet<u64>,
-    /// The last copy that came new out of each inbox, and out of `combiner`.
+    /// The number of the latest first-time delivery from each inbox and from `combiner`.
     last: BTreeMap<(Source, u8), u64>,
-    /// Those for whom there may be something.
+    /// The replicas that the broker has reported as possibly having messages.
     ready: BTreeSet<u8>,
 }
 
@@ -105,7 +105,7 @@ impl Bench {
             Call::Serve(name, source, serves) => self.broker.serve(&name, source, serves, self.now),
             Call::Publish { route, bytes, ttl_ms, copies } => {
                 let expires = ttl_ms.map(|ttl_ms| self.now + Duration::from_millis(ttl_ms));
-                // What comes back may exceed the bound; what is new may not.
+                // Requeued messages may exceed the size limit, but new ones must not.
                 let is_within = |broker: &Broker<_, _>| {
                     broker.shared.values().all(|shared| shared.queue.bytes() <= BOUNDS.anyone_bytes)
                 };
@@ -115,7 +115,7 @@ impl Bench {
                 let come = self.broker.counts().copies - copies_before;
                 assert!(
                     verdict == Verdict::Confirmed || come < copies.max(1) as u64,
-                    "{route:?} has it and is {verdict:?}"
+                    "{route:?} enqueued all copies but returned {verdict:?}"
                 );
             }
             Call::Take(name) => {
@@ -123,11 +123,11 @@ impl Bench {
             }
             Call::Acknowledge(index) => {
                 if !self.taken.is_empty() {
-                    let tag = *self.taken.keys().nth(index.index(self.taken.len())).expect("it is among them");
+                    let tag = *self.taken.keys().nth(index.index(self.taken.len())).expect("the index is in range");
                     let (name, _) = self.taken[&tag];
                     let before = self.broker.counts().acknowledged;
                     self.broker.acknowledge(&((name + 1) % REPLICAS), &[tag], self.now);
-                    assert_eq!(self.broker.counts().acknowledged, before, "somebody else acknowledged it");
+                    assert_eq!(self.broker.counts().acknowledged, before, "another replica's ack was accepted");
                     self.acknowledge(name, tag);
                 }
             }
@@ -142,9 +142,13 @@ impl Bench {
             self.ready.remove(&name);
             return None;
         };
-        assert!(self.ready.contains(&name), "nobody told that there was something for {name}");
+        assert!(self.ready.contains(&name), "replica {name} was not reported as ready");
         assert!(message.expires.is_none_or(|at| self.now < at), "it has expired");
-        assert!(self.taken.values().all(|(_, number)| *number != message.number), "two have copy {}", message.number);
+        assert!(
+            self.taken.values().all(|(_, number)| *number != message.number),
+            "copy {} has two holders",
+            message.number
+        );
         assert_eq!(message.redelivered, !self.seen.insert(message.number));
         if source != Source::Anyone && !message.redelivered {
             let inbox = if source == Source::Inbox { name } else { REPLICAS };
@@ -168,15 +172,19 @@ impl Bench {
         numbers.sort_unstable();
         let mut known: Vec<u64> = self.taken.values().map(|(_, number)| *number).collect();
         known.sort_unstable();
-        assert_eq!(numbers, known, "what is taken");
+        assert_eq!(numbers, known, "outstanding deliveries differ");
 
         numbers.extend(waiting);
         let present: BTreeSet<u64> = numbers.iter().copied().collect();
         assert_eq!(present.len(), numbers.len(), "a copy is in two places");
         let mut come = present.difference(&self.present);
-        assert!(come.all(|number| *number > copies_before), "a copy is back that had ended");
+        assert!(come.all(|number| *number > copies_before), "a removed copy reappeared");
         let Counts { copies, acknowledged, expired, dropped, vanished, .. } = broker.counts();
-        assert_eq!(copies, acknowledged + expired + dropped + vanished + present.len() as u64, "a copy ends once");
+        assert_eq!(
+            copies,
+            acknowledged + expired + dropped + vanished + present.len() as u64,
+            "the counters do not add up"
+        );
         self.present = present;
 
         let consumers = || broker.inboxes.values().filter_map(|inbox| inbox.consumer.as_ref()).flatten();
@@ -192,7 +200,8 @@ impl Bench {
         assert!(broker.log.body_bytes() + log.len() * crate::memory_broker::ENTRY_OVERHEAD_BYTES <= BOUNDS.log_bytes);
     }
 
-    /// Whoever is told that there is something takes it. Then nothing is left.
+    /// Drains the broker using only its readiness notifications, and checks that no message is
+    /// left.
     fn finish(mut self) {
         for name in 0..REPLICAS {
             self.call(Call::Attach(name));
