@@ -1,4 +1,4 @@
-//! A minimal blocking HTTP/1.1 client, which gives tests control over the exact bytes sent.
+//! A minimal blocking HTTP/1.1 client, with which tests control the exact bytes sent.
 
 #![allow(missing_docs, reason = "the names are those of HTTP")]
 
