@@ -1,27 +1,33 @@
-//! A model of folding (docs/internals/folding.md), checked in all its states.
+//! An exhaustive model check of folding, the garbage collection of dead writers
+//! (docs/internals/folding.md).
 //!
-//! Three dead writers have a total in one counter. Of three replicas only the third has received that of the second writer. The first
-//! two may each fold, also at once. The third may be frozen or cut off, delete the counter, and leave a checkpoint. Frames and the
-//! checkpoint arrive at any time, in any order, any number of times, or never.
+//! Three dead writers each have a total in one counter. There are three replicas, and only the
+//! third has received the second writer's total. The first two replicas may each fold, even
+//! concurrently. The third may be frozen or disconnected, delete the counter, and save a
+//! checkpoint. Frames and the checkpoint arrive at any time, in any order, any number of times, or
+//! never.
 //!
-//! Time is modelled by what the protocol assumes of it: a retention does not pass before each member has looked at a proposal.
+//! The model has no clock. It encodes the protocol's timing assumption instead: every member checks
+//! a proposal before the retention period ends.
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
-/// A set of dots, or of replicas, as bits.
+/// A bit set of dots or of replicas.
 type Set = u8;
 
-/// The dots: one total for each writer, oldest first; one sum for each replica that folds; and the entry that retires the first writer.
+/// The dots of the three writers' totals, oldest first. The higher bits are the dots of the two
+/// folding replicas' sums, and of the entry that retires the first writer.
 const TOTALS: Set = 0b111;
 const SUMS: [Set; 2] = [1 << 3, 1 << 4];
 const RETIREMENT: Set = 1 << 5;
 
-/// Each writer has counted one octal digit, so a value shows how often each is in it.
+/// The correct counter value. Each writer has added a different power of 8, so each octal digit
+/// shows how many times that writer's total is counted.
 const ALL_ONCE: u16 = 0o111;
 
 const THIRD: usize = 2;
 
-/// A state, or a delta of one.
+/// A replica state or a delta: the causal context and the dots that are still live.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Chunk {
     seen: Set,
@@ -37,9 +43,9 @@ struct Sum {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Proposal {
     writers: Set,
-    /// Those of their dots that the proposer has seen.
+    /// The dots of `writers` that the proposer has seen.
     seen: Set,
-    /// The replicas that have looked at it, and not withdrawn it.
+    /// The replicas that have checked the proposal and not withdrawn it.
     looked: Set,
 }
 
@@ -54,14 +60,14 @@ enum Link {
 struct State {
     replicas: [Chunk; 3],
     third: Link,
-    /// To fold two writers, and all three.
+    /// The proposal to fold the two oldest writers, and the proposal to fold all three.
     proposals: [Option<Proposal>; 2],
     sums: [Sum; 2],
-    /// By the constants below. Empty: not sent.
+    /// Frames in the network, indexed by the constants below. An empty frame has not been sent yet.
     frames: [Chunk; 6],
 }
 
-/// The first two frames are those of the folds.
+/// Index in `frames` of the second writer's delayed total. Indexes 0 and 1 hold the two folds.
 const LATE_TOTAL: usize = 2;
 const DELETION: usize = 3;
 const RETIRING: usize = 4;
@@ -73,7 +79,7 @@ enum Action {
         at: usize,
         frame: usize,
     },
-    /// Makes a proposal, agrees with it, or withdraws it.
+    /// The replica creates a proposal, agrees with it, or withdraws it.
     Look {
         at: usize,
         proposal: usize,
@@ -127,14 +133,14 @@ impl Protocol {
         Some(())
     }
 
-    /// What a replica reads once it has received everything.
+    /// Returns the counter value that `replica` reads after merging all frames and replica states.
     fn outcome(self, state: &State, replica: Chunk) -> u16 {
         let all = state.frames.iter().chain(&state.replicas);
         self.value(state, all.fold(replica, |all, chunk| self.join(state, all, *chunk)).live)
     }
 }
 
-/// The causal context of some writers, with that of a retired one.
+/// Returns the dots of `writers` that the replica has seen. A retired writer's dot counts as seen.
 fn seen_of(replica: Chunk, writers: Set) -> Set {
     (replica.seen | Set::from(replica.live & RETIREMENT != 0)) & writers
 }
@@ -187,7 +193,7 @@ impl Model for Protocol {
                 self.write(&mut state, at, at, replaced, SUMS[at] | anchor)?;
             }
             Action::Retire => {
-                // A replica in which the writer still has a live entry would withdraw the proposal for this.
+                // A replica that still has a live entry of this writer would withdraw the proposal.
                 before.replicas.iter().all(|replica| replica.live & 1 == 0).then_some(())?;
                 self.write(&mut state, 0, RETIRING, 0, RETIREMENT)?;
             }

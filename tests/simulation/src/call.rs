@@ -1,4 +1,5 @@
-//! Calls on nodes: each is traced, watched, and its effects are handed on.
+//! Calls from the simulated host into a replica. Each call is added to the trace and checked by the
+//! oracle, and its effects are scheduled.
 
 use std::collections::BTreeMap;
 
@@ -18,14 +19,15 @@ use crate::chance::Chance;
 use crate::life::Life;
 
 impl Cluster<'_> {
-    /// Starts a node whose clock is wrong by so much; it is not yet woken.
+    /// Starts a node whose clock is `offset_ms` ahead of simulation time. Does not wake it.
     pub fn start(&mut self, config: Config, offset_ms: i64) -> Result<NodeId> {
         let id = NodeId(self.nodes.len());
         let chance = Chance::new(self.seed, &format!("node {}", id.0));
         let now = Timestamp(self.now.saturating_add_signed(offset_ms));
         self.trace.call(id.0, "start", now.0);
         let started = self.maker.start(&config, now, chance)?;
-        let (mut life, effects) = started.map_err(|refusal| anyhow::anyhow!("a start was refused: {refusal}"))?;
+        let (mut life, effects) =
+            started.map_err(|refusal| anyhow::anyhow!("the replica failed to start: {refusal}"))?;
         if !self.plan.folds {
             life.hold_folding()?;
         }
@@ -64,7 +66,7 @@ impl Cluster<'_> {
         Ok(id)
     }
 
-    /// Makes a call on a node, and gives what it answers.
+    /// Runs `call` on a node at the node's local time, and records it in the trace under `name`.
     pub(super) fn call<T>(
         &mut self,
         id: NodeId,
@@ -78,15 +80,16 @@ impl Cluster<'_> {
         call(&mut *node.life, clock).with_context(|| format!("{name} of {} at {now}", node.name))
     }
 
-    /// Makes a call that only the core offers here, and does what it asks for.
+    /// Calls the node's native `Replica` directly, for methods that `SimInstance` lacks, and
+    /// applies the returned effects.
     pub fn call_core(&mut self, id: NodeId, call: impl FnOnce(&mut Replica, &mut Turn<'_>) -> Effects) -> Result<()> {
         let (node, chance) = (&mut self.nodes[id.0], &mut self.chance);
         let mut turn = Turn { now: node.clock(self.now), chance: &mut || chance.number() };
-        let effects = call(node.life.replica().context("it is not the core")?, &mut turn);
+        let effects = call(node.life.replica().context("the instance is not a native replica")?, &mut turn);
         self.absorb(id, &effects)
     }
 
-    /// Wakes a node for a time, or prolongs its awake period.
+    /// Wakes a node, or extends its awake period, until `lease_ms` from now.
     pub fn wake(&mut self, id: NodeId, lease_ms: u64) -> Result<Effects> {
         let until = self.node(id).clock(self.now).plus_ms(lease_ms);
         let node = &mut self.nodes[id.0];
@@ -107,14 +110,14 @@ impl Cluster<'_> {
         Ok(effects)
     }
 
-    /// Ticks a node.
+    /// Calls `tick` on a node and applies the effects.
     pub fn tick(&mut self, id: NodeId) -> Result<Effects> {
         let effects = self.call(id, "tick", |life, now| life.tick(now))?;
         self.absorb(id, &effects)?;
         Ok(effects)
     }
 
-    /// Suspends a node.
+    /// Ends a node's awake period and stops it from consuming the `combiner` queue.
     pub fn suspend(&mut self, id: NodeId) -> Result<()> {
         self.tell(|| format!("{} is suspended", self.node(id).name));
         let effects = self.call(id, "suspend", |life, now| life.suspend(now))?;
@@ -124,7 +127,7 @@ impl Cluster<'_> {
         self.absorb(id, &effects)
     }
 
-    /// A node says farewell.
+    /// Begins the graceful shutdown of a node.
     pub fn leave(&mut self, id: NodeId) -> Result<()> {
         self.tell(|| format!("{} leaves", self.node(id).name));
         let effects = self.call(id, "leave", |life, now| life.leave(now))?;
@@ -136,17 +139,17 @@ impl Cluster<'_> {
         self.absorb(id, &effects)
     }
 
-    /// Tells a node its neighbours in the overlay; it must not refuse them.
+    /// Sets a node's overlay neighbours. Fails if the replica rejects them.
     pub fn set_neighbours(&mut self, id: NodeId, names: &[String], interval_ms: u32) -> Result<()> {
         self.tell(|| format!("{} gets the neighbours {names:?}", self.node(id).name));
         let set = self.call(id, "set-neighbours", |life, now| life.set_neighbours(now, names, interval_ms))?;
-        let effects = set.map_err(|refusal| anyhow::anyhow!("neighbours were refused: {refusal}"))?;
+        let effects = set.map_err(|refusal| anyhow::anyhow!("the neighbours were rejected: {refusal}"))?;
         self.nodes[id.0].neighbours = names.to_vec();
         self.watch_anew(id, &effects);
         self.absorb_watched(id, &effects)
     }
 
-    /// Hands frames to a node.
+    /// Delivers encoded frames to a node and to its model in the oracle.
     pub fn receive(&mut self, id: NodeId, bodies: &[Vec<u8>]) -> Result<()> {
         for body in bodies {
             self.tell(|| format!("{} receives {}", self.node(id).name, summary(body, &self.plan.config.cluster)));
@@ -158,7 +161,7 @@ impl Cluster<'_> {
         self.absorb_watched(id, &effects)
     }
 
-    /// Tells a node outcomes.
+    /// Reports publish outcomes to a node, and acknowledges the confirmed writes to their clients.
     pub fn settle(&mut self, id: NodeId, receipts: &[Receipt]) -> Result<()> {
         let effects = self.call(id, "settle", |life, now| life.settle(now, receipts))?;
         self.watch_anew(id, &effects);
@@ -171,14 +174,15 @@ impl Cluster<'_> {
         self.absorb_watched(id, &effects)
     }
 
-    /// Hands bodies of the log to a node.
+    /// Delivers frames from the broker log to a node. `end` marks the last batch.
     pub fn replay(&mut self, id: NodeId, bodies: &[Vec<u8>], end: bool) -> Result<()> {
         self.tell(|| format!("{} reads {} messages of the log, end {end}", self.node(id).name, bodies.len()));
         let effects = self.call(id, "replay", |life, now| life.replay(now, bodies, end))?;
-        // Who says that it is loading announces a lease of its own.
+        // A replica that replays the log announces an awake period without a call to `wake`. Record
+        // it for the membership check.
         for frame in &effects.frames {
             let sender = Frame::decode(&frame.body, &self.plan.config.cluster).map(|frame| frame.sender);
-            let sender = sender.map_err(|refused| anyhow::anyhow!("its own frame is {refused:?}"))?;
+            let sender = sender.map_err(|refused| anyhow::anyhow!("the replica sent an invalid frame: {refused:?}"))?;
             self.announced.entry((sender.name, sender.incarnation)).or_default().insert(sender.awake_until.0);
         }
         self.watch_anew(id, &effects);
@@ -186,14 +190,15 @@ impl Cluster<'_> {
         self.absorb_watched(id, &effects)
     }
 
-    /// Sends a request to a node.
+    /// Sends a request to a node and traces the response. The caller must apply the effects.
     pub fn invoke(&mut self, id: NodeId, request: &Request) -> Result<Response> {
         let response = self.call(id, "invoke", |life, now| life.invoke(now, request))?;
         self.trace.response(&response);
         Ok(response)
     }
 
-    /// Sends operations to a node. Gives the answer, and the write's index in the history if it was watched.
+    /// Sends a write request that encodes `operations` to a node. Returns the response and, if the
+    /// oracle recorded a write, its index in the history.
     pub fn operate(
         &mut self,
         id: NodeId,
@@ -211,14 +216,14 @@ impl Cluster<'_> {
         Ok((response, write))
     }
 
-    /// Sends a request that writes nothing to a node.
+    /// Sends a request to a node and applies the effects, without recording a write in the oracle.
     pub fn ask(&mut self, id: NodeId, request: &Request) -> Result<Response> {
         let response = self.invoke(id, request)?;
         self.absorb(id, &response.effects)?;
         Ok(response)
     }
 
-    /// Saves what changed since a node was saved last.
+    /// Adds the parts that changed since the node's last save to the shared checkpoint.
     pub fn save(&mut self, id: NodeId) -> Result<()> {
         let since = self.node(id).saved;
         let saved = self.call(id, "save", |life, now| life.save(now, since))?;
@@ -235,10 +240,10 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// Hands a stored part to a node.
+    /// Loads one checkpoint part into a node.
     pub fn load(&mut self, id: NodeId, part: &[u8]) -> Result<()> {
         let loaded = self.call(id, "load", |life, now| life.load(now, part))?;
-        let effects = loaded.map_err(|error| anyhow::anyhow!("a part was refused: {error}"))?;
+        let effects = loaded.map_err(|error| anyhow::anyhow!("a checkpoint part was rejected: {error}"))?;
         self.watch_anew(id, &effects);
         if let Some(witness) = &mut self.witness {
             witness.loaded(id.0, part)?;

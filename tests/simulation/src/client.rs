@@ -1,4 +1,5 @@
-//! Clients: random requests on few keys, so that they collide, and what each client remembers to have written.
+//! Simulated clients. They send random requests for a few keys, so that writes conflict, and track
+//! their sessions to check read-your-writes.
 
 use anyhow::{Context, Result, ensure};
 use dayfly_core::cell::DataType;
@@ -13,33 +14,35 @@ use super::plan::Plan;
 use super::types::{Deed, Operation};
 use crate::chance::Chance;
 
-/// The names of keys: one of each kind that needs care in a path.
+/// Key names: a plain one, one with a slash, and one with other characters that a URL must escape.
 const NAMES: [&str; 3] = ["k", "a/b", "ü %"];
 
-/// What one client has written, and the token that says so.
+/// One client's session token and the acknowledged writes that the token covers.
 #[derive(Clone, Debug, Default)]
 struct Session {
     token: String,
     writes: Vec<usize>,
-    /// The write whose answer it waits for, with the token that the answer will bring.
+    /// The write that awaits acknowledgement: its node, the frame that the broker must confirm, the
+    /// new session token, and its index in the history.
     waits_for: Option<(NodeId, FrameId, String, Option<usize>)>,
 }
 
-/// All clients.
+/// The sessions and statistics of all simulated clients.
 #[derive(Clone, Debug)]
 pub struct Client {
     chance: Chance,
     sessions: [Session; 3],
-    /// Reads with `dayfly-after` that were answered, and those that were not.
+    /// Number of reads with `dayfly-after` that were served.
     pub after_served: u64,
-    /// Those that were not.
+    /// Number of reads with `dayfly-after` that were rejected with 503.
     pub after_refused: u64,
-    /// Those that were answered where something that the write dropped was still live.
+    /// Number of times a read with `dayfly-after` was served while an entry that one of the
+    /// session's writes had removed was still live.
     pub after_torn: u64,
 }
 
 impl Client {
-    /// Clients that have written nothing.
+    /// Creates clients with empty sessions.
     pub fn new(seed: u64) -> Self {
         Self {
             chance: Chance::new(seed, "client"),
@@ -69,7 +72,7 @@ impl Client {
     }
 }
 
-/// A name as a path has it.
+/// Percent-encodes a key name for use in a URL path.
 fn encoded(name: &str) -> String {
     let byte = |byte: u8| match byte {
         b'a'..=b'z' => char::from(byte).to_string(),
@@ -78,7 +81,7 @@ fn encoded(name: &str) -> String {
     name.bytes().map(byte).collect()
 }
 
-/// The request that asks for these operations: one alone, or a batch.
+/// Builds the HTTP request for `operations`, using `/v1/batch` unless there is exactly one.
 pub fn write_request(operations: &[Operation]) -> Request {
     let (path, body) = match operations {
         [Operation { name, data_type, deed: Deed::Delete }] => {
@@ -101,18 +104,18 @@ pub fn write_request(operations: &[Operation]) -> Request {
     Request { method: "POST".into(), path, body: body.to_string().into_bytes(), ..Request::default() }
 }
 
-/// The request that reads a key.
+/// Builds the GET request that reads a key.
 pub fn read_request(name: &str, data_type: DataType) -> Request {
     let path = format!("/v1/data/{}/{}", data_type.name(), encoded(name));
     Request { method: "GET".into(), path, ..Request::default() }
 }
 
-/// A request without parameters or body.
+/// Builds a GET request without a query or body.
 pub fn get_request(path: &str) -> Request {
     Request { method: "GET".into(), path: path.into(), ..Request::default() }
 }
 
-/// A header of an answer.
+/// Returns the value of the response header `name`.
 pub fn header<'r>(response: &'r Response, name: &str) -> Option<&'r str> {
     response.headers.iter().find(|(header, _)| header == name).map(|(_, value)| value.as_str())
 }
@@ -142,25 +145,27 @@ impl Cluster<'_> {
         let mut request = write_request(&operations);
         let at = self.client.chance.below(3) as usize;
         let session = &mut self.client.sessions[at];
-        // It did not wait for long.
+        // The client gives up on its previous write if that is still unacknowledged.
         session.waits_for = None;
         if !session.token.is_empty() {
             request.headers.push(("Dayfly-Context".into(), session.token.clone()));
         }
-        self.tell(|| format!("{} is asked {}", self.node(id).name, String::from_utf8_lossy(&request.body)));
+        self.tell(|| format!("{} receives the request {}", self.node(id).name, String::from_utf8_lossy(&request.body)));
         let (response, write) = self.operate(id, &request, &operations)?;
         let session = &mut self.client.sessions[at];
         if response.status == 400 {
-            // The token has too many writers: the client begins anew, as the answer tells it.
+            // The session token names too many writers, so the client must start a new session.
             *session = Session::default();
         } else if let Some(after) = response.after {
-            let token = header(&response, "dayfly-context").context("an answer to a write has no token")?.to_owned();
+            let token =
+                header(&response, "dayfly-context").context("a write response has no session token")?.to_owned();
             session.waits_for = Some((id, after, token, write));
         }
         Ok(())
     }
 
-    /// The broker has confirmed a frame: the clients whose writes are in it get their answers.
+    /// Acknowledges the writes that were waiting for the broker to confirm `frame`, and updates
+    /// their clients' session tokens.
     pub fn answer_clients(&mut self, id: NodeId, frame: FrameId) {
         for session in &mut self.client.sessions {
             match session.waits_for.take() {
@@ -178,7 +183,7 @@ impl Cluster<'_> {
         self.read(id, name, data_type)
     }
 
-    /// Reads a key, and compares it with what it should be.
+    /// Reads a key and, if the oracle is enabled, checks the value against the model.
     pub fn read(&mut self, id: NodeId, name: &str, data_type: DataType) -> Result<()> {
         let response = self.ask(id, &read_request(name, data_type))?;
         match &self.witness {
@@ -199,7 +204,8 @@ impl Cluster<'_> {
         let response = self.ask(id, &request)?;
         if response.status == 503 {
             self.client.after_refused += 1;
-            // What was written is gone with the only replica that had it, or not yet here.
+            // The session's writes have not arrived yet, or were lost with the only replica that
+            // had them. Reset the session occasionally so that it cannot stay stuck.
             if self.client.chance.below(10) == 0 {
                 self.client.sessions[at] = Session::default();
             }
@@ -219,7 +225,7 @@ impl Cluster<'_> {
             }
             ensure!(
                 unseen.is_empty() && undead.is_empty(),
-                "node {} answered a request with dayfly-after, but has not seen {unseen:?}, and has {undead:?} live, of {write:?}",
+                "node {} served a request with dayfly-after, but has not seen {unseen:?}, and has {undead:?} live, of {write:?}",
                 id.0
             );
         }
@@ -227,8 +233,9 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// Whether no frame was lost or overtaken by another and nobody killed, so that nobody knows a write's dot (from a
-    /// later write that dropped it, or from a piece of a repair) before it knows what that write itself dropped.
+    /// Returns whether the run has no lost or reordered frames, kills, checkpoints or combiners.
+    /// Only then is a replica sure to learn a write's removals together with its dot. Otherwise the
+    /// dot can arrive first, in a later write that removed it or in a repair response.
     fn is_gentle(&self) -> bool {
         let plan = &self.plan;
         let is_orderly = plan.loss == 0 && plan.lateness == 0 && plan.failure == 0 && self.broker.counts().dropped == 0;
@@ -239,22 +246,23 @@ impl Cluster<'_> {
         let response = self.ask(id, &Request { query: "limit=1000".into(), ..get_request("/v1/keys") })?;
         let Some(witness) = &self.witness else { return Ok(()) };
         let view = witness.view(id.0);
-        // A counter of which only a baseline is left is no key.
+        // A deleted counter that has only a baseline entry left is not listed.
         let cells = view.cells().filter(|cell| view.read(&cell.name, cell.key_type).is_some());
         let mut keys: Vec<(String, &str)> = cells.map(|cell| (cell.name.to_string(), cell.key_type.name())).collect();
         keys.sort_by_key(|(name, data_type)| (name.clone(), DataType::from_name(data_type)));
         keys.dedup();
         let keys: Vec<Value> =
             keys.into_iter().map(|(name, data_type)| json!({"key": name, "type": data_type})).collect();
-        let body: Value = serde_json::from_slice(&response.body).context("the keys are no JSON")?;
+        let body: Value = serde_json::from_slice(&response.body).context("the key listing is not JSON")?;
         ensure!(body == json!({ "keys": keys }), "the keys are {body}, not {keys:?}");
         Ok(())
     }
 
-    /// Looks at the members that a node shows: each in the state that follows from what it announced.
+    /// Lists a node's members, and checks that each member's state matches the awake period that
+    /// the member announced.
     fn list_members(&mut self, id: NodeId) -> Result<()> {
         let response = self.ask(id, &get_request("/v1/members"))?;
-        let body: Value = serde_json::from_slice(&response.body).context("the members are no JSON")?;
+        let body: Value = serde_json::from_slice(&response.body).context("the member listing is not JSON")?;
         let now = self.node(id).clock(self.now).0;
         let config = &self.plan.config;
         for member in body["members"].as_array().context("members are an array")? {

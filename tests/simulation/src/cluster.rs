@@ -1,4 +1,4 @@
-//! The nodes of a run, and the events that wait for their time.
+//! The simulated cluster: its nodes, its broker and the event queue that drives virtual time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -17,126 +17,130 @@ use super::witness::Witness;
 use crate::chance::Chance;
 use crate::life::Maker;
 
-/// A message to the broker's queues, and in them.
+/// A message in the simulated broker.
 pub type Message = dayfly_host::memory_broker::Message<Rc<[u8]>>;
 
-/// What is to happen at some time.
+/// An event in the simulation's queue, scheduled for a point in virtual time.
 #[derive(Debug)]
 pub enum Event {
-    /// A message gets to an inbox, or to the queue of competing consumers.
+    /// A message arrives in an inbox or in the `anyone` queue.
     Arrive(dayfly_host::memory_broker::Route<String>, Message),
-    /// A node's host takes messages out of the inbox.
+    /// The host consumes messages from the node's queues.
     Poll(NodeId),
-    /// A node's host reads the next messages of the log.
+    /// The host delivers the next batch of the broker log to the node.
     Replay(NodeId),
-    /// A node's host publishes a frame.
+    /// The host publishes the node's next outgoing frame.
     Pump(NodeId),
-    /// The broker answers a publish.
+    /// The broker reports the outcome of a publish.
     Answer(NodeId, Receipt),
-    /// A node's host ticks, if what it was asked for has not changed since.
+    /// The node's timer fires. Ignored if the number no longer matches the node's
+    /// `timer_generation`.
     Tick(NodeId, u64),
-    /// An awake period is over.
+    /// The node's awake period with this number ends.
     PeriodEnd(NodeId, u64),
-    /// A node that was suspended is frozen.
+    /// A suspended node is frozen, or terminated if it was shutting down.
     Freeze(NodeId, u64),
-    /// A node that was frozen goes on.
+    /// A frozen node resumes.
     Thaw(NodeId, u64),
-    /// The platform does something.
+    /// The platform takes a random action, such as starting, freezing or killing a node.
     Platform,
-    /// A client does something.
+    /// A client sends a random request.
     Client,
 }
 
-/// A frame on its way to a receiver, for a test that decides itself what is lost.
+/// A frame in transit to one queue, as passed to a test's delivery filter.
 #[derive(Clone, Copy, Debug)]
 pub struct Passing<'a> {
-    /// Who sent it.
+    /// The sending node.
     pub from: NodeId,
-    /// The inbox that it goes to; none: anyone's.
+    /// The name of the destination inbox, or `None` for the `anyone` queue.
     pub to: Option<&'a str>,
-    /// The frame's body.
+    /// The encoded frame.
     pub body: &'a [u8],
 }
 
-/// A frame that was handed to the broker.
+/// A captured frame that a node published to the broker.
 #[derive(Clone, Debug)]
 pub struct Published {
-    /// When, in the simulation's time.
+    /// Simulation time of the publish, in milliseconds.
     pub at: u64,
-    /// By whom.
+    /// The publishing node.
     pub from: NodeId,
-    /// Where to.
+    /// The destination of the frame.
     pub route: Route,
-    /// Its body.
+    /// The encoded frame.
     pub body: Rc<[u8]>,
 }
 
-/// Decides whether a frame arrives.
+/// A test hook that returns `false` to lose a frame in transit.
 pub type Filter = Box<dyn FnMut(&Passing<'_>) -> bool>;
 
-/// Decides whether the broker takes a frame of a node; one that it does not take has failed.
+/// A test hook that returns `false` to make the broker reject a node's publish.
 pub type Gate = Box<dyn FnMut(NodeId, &Frame) -> bool>;
 
-/// A cluster in virtual time.
+/// A cluster of real replicas with a simulated broker, platform and clients, in virtual time.
 pub struct Cluster<'m> {
-    /// What the run is like.
+    /// The workload, fault rates and replica configuration of the run.
     pub plan: Plan,
-    /// The time, in milliseconds since 1970.
+    /// Simulation time in milliseconds since the Unix epoch.
     pub now: u64,
-    /// All nodes that ever were.
+    /// Every node started so far, including dead ones, indexed by `SimNodeId`.
     pub nodes: Vec<Node>,
-    /// The broker.
+    /// The in-memory broker, whose inboxes are keyed by replica name.
     pub broker: Broker<String, Rc<[u8]>>,
-    /// Chance of broker and platform.
+    /// RNG for the timing and faults of the broker and the platform.
     pub chance: Chance,
-    /// What clients remember.
+    /// The simulated clients and their sessions.
     pub client: Client,
-    /// Who checks each call; nobody where there is no looking into the replica.
+    /// Checks each call against the reference model. `None` in runs that the model cannot follow,
+    /// such as runs with folding or with replicas whose store is not accessible.
     pub witness: Option<Witness>,
-    /// What happened, as a number.
+    /// A hash of all calls so far, used to check determinism.
     pub trace: Trace,
-    /// Decides what arrives, beside the plan.
+    /// Optional hook that loses frames, in addition to the plan's random loss.
     pub filter: Option<Filter>,
-    /// Decides what the broker takes, beside the plan.
+    /// Optional hook that fails publishes, in addition to the plan's random failures.
     pub gate: Option<Gate>,
-    /// The frames that were published, if they are to be kept.
+    /// The frames published since capturing began, or `None` if capturing is off.
     pub published: Option<Vec<Published>>,
-    /// What the nodes saved.
+    /// Every saved version of each checkpoint part, oldest first, by part key.
     pub checkpoint: BTreeMap<String, Vec<Vec<u8>>>,
-    /// Until when each incarnation of a name ever said that it is awake.
+    /// Every awake deadline announced so far, by replica name and incarnation.
     pub announced: BTreeMap<(String, u64), BTreeSet<u64>>,
-    /// How much is new in the log, as the latest frame has it.
+    /// The highest log mark (last snapshot, and bytes logged since then) in any published frame.
     pub log_mark: LogMark,
-    /// Whether the next frame to everyone stands for a lot of frames in the log.
+    /// Whether the next broadcast frame also appends filler to the broker log, to trigger a
+    /// snapshot.
     pub(super) is_log_to_fill: bool,
-    /// How many writes there were when all were killed the last time.
+    /// Number of writes before the last cluster-wide kill that lost no confirmed write. The
+    /// confirmed ones among them must be in the final state.
     pub(super) fallen: usize,
-    /// How often all were killed.
+    /// Number of times all nodes were killed at once.
     pub falls: u64,
-    /// Whether the broker takes nothing and says nothing, as under one of its alarms.
+    /// Whether the broker blocks publishers, as RabbitMQ does during a resource alarm.
     pub(super) is_blocked: bool,
-    /// Whether platform and clients do what comes to their mind.
+    /// Whether the platform and the clients take random actions.
     pub is_stormy: bool,
-    /// The nodes that cannot reach the broker.
+    /// The nodes that are disconnected from the broker.
     pub(super) cut_off: BTreeSet<NodeId>,
     pub(super) owners: BTreeMap<String, NodeId>,
-    /// When the last frame from a node to a queue arrives.
+    /// The latest scheduled arrival time for each sender and queue, used to keep delivery FIFO.
     pub(super) arrivals: BTreeMap<(NodeId, Option<String>), u64>,
     pub(super) events: BTreeMap<(u64, u64), Event>,
     order: u64,
     pub(super) seed: u64,
-    /// Starts the replicas. A test of upgrades replaces it.
+    /// Creates new replicas. Upgrade tests replace the factory during a run to switch versions.
     pub maker: &'m dyn Maker,
     is_told: bool,
 }
 
-/// When simulations begin: some time in 2026.
+/// Start time of every simulation, in Unix milliseconds (September 2026).
 const BEGIN_MS: u64 = 1_790_000_000_000;
-/// The environment variable that makes simulations tell what happens.
+/// The environment variable that makes simulations log every event to stderr.
 const TELL: &str = "DAYFLY_TELL";
 
 impl<'m> Cluster<'m> {
-    /// A cluster without nodes.
+    /// Creates a cluster without nodes.
     pub fn new(seed: u64, plan: Plan, maker: &'m dyn Maker) -> Self {
         let log_bytes = plan.config.log_bytes as usize;
         let bounds = Bounds { inbox_bytes: plan.inbox_bytes, log_bytes, ..Bounds::default() };
@@ -171,47 +175,46 @@ impl<'m> Cluster<'m> {
         }
     }
 
-    /// Whether something happens that does so in so many of a thousand cases.
+    /// Returns `true` with a probability of `thousandths` / 1000.
     pub fn happens(&mut self, thousandths: u64) -> bool {
         thousandths > 0 && self.chance.below(1000) < thousandths
     }
 
-    /// Tells what happens, where that was asked for.
+    /// Logs a line to stderr with the elapsed virtual time, if `DAYFLY_TELL` is set.
     pub fn tell(&self, what: impl FnOnce() -> String) {
         if self.is_told {
             eprintln!("{:>8} {}", self.now - BEGIN_MS, what());
         }
     }
 
-    /// A node.
+    /// Returns the node with this id.
     pub fn node(&self, id: NodeId) -> &Node {
         &self.nodes[id.0]
     }
 
-    /// The nodes of a phase.
+    /// Returns the ids of all nodes in `phase`.
     pub fn in_phase(&self, phase: Phase) -> Vec<NodeId> {
         (0..self.nodes.len()).map(NodeId).filter(|id| self.node(*id).phase == phase).collect()
     }
 
-    /// The nodes that are not dead.
+    /// Returns the ids of all nodes that are not dead, including frozen ones.
     pub fn living(&self) -> Vec<NodeId> {
         (0..self.nodes.len()).map(NodeId).filter(|id| self.node(*id).lives()).collect()
     }
 
-    // --- time ---
-
-    /// The time as the broker has it.
+    /// Returns the simulation time as the `Duration` that the broker's API expects.
     pub fn time(&self) -> Duration {
         Duration::from_millis(self.now)
     }
 
-    /// Lets something happen after a time.
+    /// Schedules `event` for `after_ms` from now. Simultaneous events run in scheduling order.
     pub fn schedule(&mut self, after_ms: u64, event: Event) {
         self.order += 1;
         self.events.insert((self.now + after_ms, self.order), event);
     }
 
-    /// Lets the next event happen, if there is one until then. Gives false and moves the time there if there is none.
+    /// Runs the next event if it is due by `until`. Otherwise advances the time to `until` and
+    /// returns `false`.
     pub fn step(&mut self, until: u64) -> Result<bool> {
         match self.events.first_entry() {
             Some(entry) if entry.key().0 <= until => {
@@ -227,7 +230,7 @@ impl<'m> Cluster<'m> {
         }
     }
 
-    /// Lets everything happen that happens within a time.
+    /// Advances the time by `ms`, running all events that become due.
     pub fn run_for(&mut self, ms: u64) -> Result<()> {
         let until = self.now + ms;
         while self.step(until)? {}
@@ -237,7 +240,8 @@ impl<'m> Cluster<'m> {
     fn happen(&mut self, event: Event) -> Result<()> {
         match event {
             Event::Arrive(to, message) => {
-                // That a queue refuses it now is one more way to lose it.
+                // Ignore the outcome: a queue that rejects the message is just another way to lose
+                // it.
                 self.broker.publish(&to, &message, self.time(), |_| 1);
                 self.expect_polls();
             }
@@ -265,7 +269,7 @@ impl<'m> Cluster<'m> {
         Ok(())
     }
 
-    /// What lies in a node's inbox or is on the way to it, and does not expire.
+    /// Returns the frames without a TTL that are in a node's inbox or in transit to it.
     pub fn mail_of(&self, id: NodeId) -> Vec<Rc<[u8]>> {
         let name = &self.node(id).name;
         let coming = self.events.values().filter_map(|event| match event {
@@ -277,13 +281,13 @@ impl<'m> Cluster<'m> {
         lasting.map(|message| message.body.clone()).collect()
     }
 
-    /// What the queue `combiner` holds, or has given out without its having been acknowledged.
+    /// Returns the frames in the `combiner` queue, including delivered but unacknowledged ones.
     pub fn mail_of_combiner(&self) -> impl Iterator<Item = &Rc<[u8]>> + '_ {
         let (waiting, taken) = (self.broker.waiting(Source::Combiner), self.broker.taken(Source::Combiner));
         waiting.chain(taken).map(|message| &message.body)
     }
 
-    /// Whether no frame is on its way.
+    /// Returns whether no frame is waiting to be published, delivered or combined.
     pub fn is_still(&self) -> bool {
         let is_mail = |event: &Event| matches!(event, Event::Arrive(..) | Event::Poll(_));
         self.nodes.iter().all(|node| node.outgoing.is_empty())

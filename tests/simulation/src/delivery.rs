@@ -1,4 +1,5 @@
-//! The ways from a call's effects to the broker and back to the nodes.
+//! Message delivery: publishes the replicas' frames to the broker, injects loss, delay and
+//! duplication, and delivers the frames to their receivers.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -14,7 +15,8 @@ use super::node::{NodeId, Phase};
 use super::summary::summary;
 use super::witness::{Scene, Witness};
 
-/// By so much the log grows when it is filled: a snapshot is due then. No frame is as long as what stands for it.
+/// Size of the filler that is appended to the broker log to make a snapshot due. Real frames are
+/// always shorter, so the length identifies filler.
 const FILLER_BYTES: usize = 5 << 20;
 
 fn decoded(body: &[u8], cluster: &str) -> Decoded {
@@ -30,7 +32,7 @@ impl Cluster<'_> {
             name: &node.name,
             incarnation: node.life.incarnation(),
             config: &node.config,
-            store: node.life.store().context("a run is watched whose replicas cannot be looked into")?,
+            store: node.life.store().context("the oracle needs access to the replica's store")?,
             now: node.clock(self.now),
         };
         what(witness, scene).with_context(|| format!("node {} ({}) at {}", id.0, node.name, self.now))
@@ -47,13 +49,14 @@ impl Cluster<'_> {
         self.absorb_watched(id, effects)
     }
 
-    /// Does what a call asked for.
+    /// Checks a call's effects with the oracle, and applies them as a host would. The caller must
+    /// already have reported any state reset to the oracle.
     pub(super) fn absorb_watched(&mut self, id: NodeId, effects: &Effects) -> Result<()> {
         self.trace.effects(effects);
         self.watch(id, |witness, scene| witness.ended(scene, effects))?;
         let node = &mut self.nodes[id.0];
         if effects.started_anew {
-            // The connection has long been closed, with all that was to be sent over it.
+            // The old connection closed during the long freeze, so its unsent frames are lost.
             node.outgoing.clear();
             let key = (node.name.clone(), node.life.incarnation());
             let last = self.announced.iter().filter(|((name, _), _)| *name == key.0).filter_map(|(_, at)| at.last());
@@ -62,7 +65,7 @@ impl Cluster<'_> {
             self.detach(id);
             self.attach(id);
             self.combine(id, self.node(id).phase == Phase::Awake);
-            self.tell(|| format!("{} has started anew", self.node(id).name));
+            self.tell(|| format!("{} has discarded its state", self.node(id).name));
         }
         self.acknowledge(id, effects.done_with)?;
         let span = self.broker.log.span();
@@ -85,7 +88,7 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// Schedules the tick that a node asked for, by its clock.
+    /// Schedules the tick that a node requested, converting its local time to simulation time.
     pub fn expect_tick(&mut self, id: NodeId) {
         let now = self.now;
         let node = &mut self.nodes[id.0];
@@ -110,7 +113,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// Has the hosts look for which the broker has something.
+    /// Schedules a poll for every node that has messages ready at the broker.
     pub(super) fn expect_polls(&mut self) {
         for name in self.broker.ready() {
             if let Some(owner) = self.owners.get(&name).copied() {
@@ -157,7 +160,7 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// The host acknowledges the messages of the queue `combiner` that the node is done with.
+    /// Acknowledges the node's messages from the `combiner` queue up to number `done_with`.
     fn acknowledge(&mut self, id: NodeId, done_with: u64) -> Result<()> {
         let now = self.time();
         let node = &mut self.nodes[id.0];
@@ -171,7 +174,7 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// A node's link to the broker comes about, if there is none.
+    /// Connects a node to the broker, unless the test has disconnected it.
     pub(super) fn attach(&mut self, id: NodeId) {
         if self.cut_off.contains(&id) {
             return;
@@ -187,7 +190,7 @@ impl Cluster<'_> {
         self.expect_polls();
     }
 
-    /// A node's link to the broker is gone: what it has not acknowledged goes to others, or comes again.
+    /// Closes a node's broker connection. The broker requeues its unacknowledged messages.
     pub(super) fn detach(&mut self, id: NodeId) {
         self.nodes[id.0].is_detached = true;
         self.nodes[id.0].taken.clear();
@@ -196,18 +199,18 @@ impl Cluster<'_> {
         self.expect_polls();
     }
 
-    /// A node consumes the queue `combiner`, or takes no further messages of it.
+    /// Starts or stops the node's consumer on the `combiner` queue.
     pub(super) fn combine(&mut self, id: NodeId, combines: bool) {
         self.broker.serve(&self.nodes[id.0].name, Source::Combiner, combines, self.time());
         self.expect_polls();
     }
 
-    /// What the log has of these entries.
+    /// Returns the frames at positions `span` of the broker log, skipping filler.
     pub(super) fn logged(&self, span: Range<usize>) -> impl Iterator<Item = &Rc<[u8]>> {
         self.broker.log.read(span).filter(|body| body.len() < FILLER_BYTES)
     }
 
-    /// A node's host hands it what comes next in the log.
+    /// Delivers the next batch of the broker log to a node that is replaying it.
     pub(super) fn read_log(&mut self, id: NodeId) -> Result<()> {
         let node = &mut self.nodes[id.0];
         if node.phase != Phase::Awake || !node.wants_replay {
@@ -227,21 +230,19 @@ impl Cluster<'_> {
         self.replay(id, &bodies, is_end)
     }
 
-    // --- the broker ---
-
-    /// From now on the broker keeps publishers waiting, as under one of its alarms, or no longer does.
+    /// Blocks or unblocks all publishers, as RabbitMQ does during a resource alarm.
     pub fn block(&mut self, is_blocked: bool) {
         self.is_blocked = is_blocked;
         (0..self.nodes.len()).for_each(|id| self.expect_pump(NodeId(id)));
     }
 
-    /// A node loses the broker: it receives nothing, and its publishes fail.
+    /// Disconnects a node from the broker. The node receives nothing, and its publishes fail.
     pub fn disconnect(&mut self, id: NodeId) {
         self.cut_off.insert(id);
         self.detach(id);
     }
 
-    /// It reaches the broker again.
+    /// Reconnects a node that was disconnected from the broker.
     pub fn reconnect(&mut self, id: NodeId) {
         self.cut_off.remove(&id);
         self.attach(id);
@@ -273,7 +274,8 @@ impl Cluster<'_> {
         let fails = is_refused || self.happens(self.plan.failure);
         let mut verdict = if fails { Verdict::Failed } else { Verdict::Confirmed };
         let mut arrived_ms = 0;
-        // A connection that broke may have carried the frame before.
+        // Half of the failed publishes still deliver the frame, as when a connection breaks before
+        // the confirmation arrives.
         if !is_refused && (!fails || self.happens(500)) {
             let now = self.time();
             let expires = frame.ttl_ms.map(|ttl_ms| now + Duration::from_millis(ttl_ms.into()));
@@ -285,7 +287,8 @@ impl Cluster<'_> {
                 Route::Combiner => dayfly_host::memory_broker::Route::Combiner,
                 Route::Log => dayfly_host::memory_broker::Route::Log,
             };
-            // The queue `combiner` has at once what it takes, and keeps it. All else is under way for a time.
+            // The `combiner` queue receives messages immediately and never loses them. Messages for
+            // other queues go through `transmit`, which may delay or lose them.
             let is_share = frame.route == Route::Combiner;
             let shares = usize::from(is_share) + usize::from(is_share && self.happens(self.plan.duplication));
             let mut passing = Vec::new();
@@ -309,15 +312,16 @@ impl Cluster<'_> {
         self.schedule(after_ms, Event::Answer(id, receipt));
     }
 
-    /// Takes note of how much the replicas believe to be new in the log. Gives the body as it goes on: where the log is to be
-    /// filled, with a mark that says so.
+    /// Records the frame's log mark and returns the body to deliver. If padding was requested,
+    /// appends filler to the broker log and adds its size to the frame's mark.
     fn marked(&mut self, route: &Route, body: Rc<[u8]>) -> Rc<[u8]> {
         let log_bytes = self.broker.bounds.log_bytes;
         if log_bytes == 0 {
             return body;
         }
         let mut frame = decoded(&body, &self.plan.config.cluster);
-        // One that knows of an older snapshot than others do would let nobody notice that the log grows.
+        // Only pad a frame that refers to the latest snapshot. Replicas would ignore a mark with an
+        // older snapshot, and not notice that the log has grown.
         let knows_most = frame.log.snapshot >= self.log_mark.snapshot;
         if *route == Route::Everyone && knows_most && std::mem::take(&mut self.is_log_to_fill) {
             self.broker.log.push(vec![0; FILLER_BYTES].into(), log_bytes);
@@ -327,12 +331,15 @@ impl Cluster<'_> {
         frame.encode(&self.plan.config.cluster).into()
     }
 
-    /// Lets the log grow as if a lot had been written, unless the last time has not yet been covered by a snapshot.
+    /// Requests filler for the broker log, to simulate many writes. Does nothing until a snapshot
+    /// has covered the previous filler.
     pub fn fill_log(&mut self) {
         self.is_log_to_fill |= self.log_mark.bytes < self.plan.config.log_bytes / 4;
     }
 
-    /// Sends a message on to an inbox, or to anyone; or loses it, or sends it twice. Gives how long it is under way.
+    /// Schedules a message's arrival in the inbox `to`, or in the `anyone` queue if `None`, with
+    /// random loss, delay and duplication. Returns the first copy's delay in milliseconds, or 0 if
+    /// the message is lost.
     pub(super) fn pass(&mut self, from: NodeId, to: Option<String>, message: &Message) -> u64 {
         let passing = Passing { from, to: to.as_deref(), body: &message.body };
         if let Some(filter) = &mut self.filter
@@ -351,7 +358,8 @@ impl Cluster<'_> {
                 after_ms += self.chance.below(self.plan.late_ms);
             }
             if self.plan.lateness == 0 || (self.plan.is_faithful && first_ms.is_none()) {
-                // Brokers keep the order of what one sender sends to one queue, if nothing is sent again.
+                // A broker keeps the messages from one sender to one queue in order, except for
+                // redeliveries.
                 let last = self.arrivals.entry((from, to.clone())).or_default();
                 *last = (*last).max(self.now + after_ms);
                 after_ms = *last - self.now;
@@ -374,7 +382,7 @@ impl Cluster<'_> {
             }
             Phase::Awake | Phase::Ending => match node.outstanding.remove(&receipt.id) {
                 Some(()) => self.settle(id, &[receipt]),
-                // The host gave it up when its connection broke.
+                // The host already reported this publish as failed when its connection broke.
                 None => Ok(()),
             },
         }

@@ -1,4 +1,5 @@
-//! Operations as chance has them: on few elements, fields and values, so that they collide.
+//! Generates random operations. They use only a few elements, fields and values, so that concurrent
+//! writes conflict.
 
 use dayfly_core::cell::DataType;
 
@@ -8,7 +9,7 @@ use crate::chance::Chance;
 const FIELDS: [&str; 3] = ["f", "g", "h"];
 const ELEMENTS: [&str; 5] = ["\"a\"", "\"b\"", "7", "[1,\"x\"]", "{\"y\":null}"];
 const NUMBERS: [&str; 6] = ["-3", "0", "2.5", "7", "1000", "-0.25"];
-/// The leaves of maps.
+/// The types of map fields. `Map` comes last so that it can be excluded to limit nesting.
 const LEAVES: [DataType; 8] = [
     DataType::PnCounter,
     DataType::LexCounter,
@@ -20,15 +21,17 @@ const LEAVES: [DataType; 8] = [
     DataType::Map,
 ];
 
-/// One of these; there is at least one.
+/// Returns a random element of `choices`, which must not be empty.
 pub fn pick<T: Copy>(chance: &mut Chance, choices: &[T]) -> T {
     choices[chance.below(choices.len() as u64) as usize]
 }
 
-/// What is done to a key of this type; `deletes`: also what takes fields of maps away. `depth` is 0 but within maps.
+/// Generates a random action for a key or field of this type. `deletes` allows removing map fields.
+/// `depth` is the nesting level, 0 for a key.
 pub fn deed(chance: &mut Chance, data_type: DataType, deletes: bool, depth: u32) -> Deed {
     match data_type {
-        // A decrement of a bcounter takes a lease, which the tests of bounded counters follow.
+        // Never decrement a `bcounter` here: that needs a counter lease, which the bounded counter
+        // tests cover.
         DataType::GCounter | DataType::BCounter => Deed::Count(chance.below(10) as i64),
         DataType::PnCounter | DataType::LexCounter => Deed::Count(chance.below(20) as i64 - 10),
         DataType::GSet => Deed::Add(some(chance, &ELEMENTS)),

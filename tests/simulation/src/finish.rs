@@ -1,4 +1,5 @@
-//! The end of a run: faults stop, everybody who lives is woken once, and what is left is judged.
+//! The end of a run: stops the faults, wakes every surviving replica, waits for convergence and
+//! checks the final state against the model.
 
 use std::collections::BTreeMap;
 
@@ -12,63 +13,66 @@ use super::model::View;
 use super::node::{NodeId, Phase};
 use super::witness::understood;
 
-/// Within this time after faults have stopped, all replicas are complete, agree and are quiet, in milliseconds.
+/// Time limit in milliseconds for all replicas to become complete, converged and quiet after the
+/// faults stop.
 pub const CALM_MS: u64 = 60_000;
-/// For so long after that nothing may be sent.
+/// How long the converged cluster is observed to check that it sends no more frames.
 const SILENCE_MS: u64 = 60_000;
-/// How long a frame without accident is under way, at most.
+/// Upper bound on the delivery time of a frame that is not delayed by a fault.
 const ARRIVAL_MS: u64 = 100;
-/// The lease of those that are woken at the end: longer than all that follows.
+/// The awake period for the final phase, long enough to outlast the run.
 const LAST_LEASE_MS: u64 = 3_000_000;
 
-/// What a run came to.
+/// Statistics of a successful run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// How long it took until all agreed and were quiet, in milliseconds.
+    /// Milliseconds from the end of the faults until all replicas were converged and quiet.
     pub calm_ms: u64,
-    /// Frames that this took.
+    /// Number of frames sent while converging.
     pub calm_frames: u64,
-    /// Replicas alive at the end.
+    /// Number of replicas alive at the end.
     pub replicas: usize,
-    /// Dots made.
+    /// Number of dots created.
     pub dots: usize,
-    /// Writes done.
+    /// Number of writes applied.
     pub writes: usize,
-    /// Confirmed writes that died with all who had them.
+    /// Number of confirmed writes that were lost because every replica that had them died.
     pub lost: usize,
-    /// Writes of which only a part survived.
+    /// Number of writes that survived only partially.
     pub torn: usize,
-    /// Values that old parts of checkpoints left with less than the history says.
+    /// Number of final reads that differ from the history, in runs that may load outdated
+    /// checkpoint parts.
     pub holes: u64,
-    /// Writes done again after a long sleep.
+    /// Number of writes reapplied after a freeze longer than the retention.
     pub redone: u64,
-    /// How many times somebody took off a total what others had deleted.
+    /// Number of baselines in which a writer subtracted its own total after another replica deleted
+    /// it.
     pub taken_off: u64,
-    /// How many times the replica that had deleted it did so, by a baseline.
+    /// Number of baselines in which the deleting replica subtracted another writer's total.
     pub baselines: u64,
-    /// How often all replicas were killed at once.
+    /// Number of times all replicas were killed at once.
     pub falls: u64,
-    /// Frames of combiners that carried something.
+    /// Number of combiner frames that carried writes.
     pub combined: u64,
-    /// How many times one was received by somebody who did not know all writers that it tells of.
+    /// Number of combiner frames received by a replica that did not know all of their writers.
     pub unread: u64,
-    /// Frames along links of overlays that carried something.
+    /// Number of overlay frames that carried writes.
     pub along: u64,
-    /// Pieces of snapshots.
+    /// Number of snapshot frames written to the broker log.
     pub snapshots: u64,
-    /// Requests with `dayfly-after` that were answered, that were refused, and that were answered before all that the
-    /// named writes dropped was gone.
+    /// Counts for reads with `dayfly-after`: served, rejected, and served before all removals of
+    /// the session's writes had arrived.
     pub after: [u64; 3],
 }
 
 impl Cluster<'_> {
-    /// Ends the faults: whoever is frozen is thawed, and nobody will be again.
+    /// Disables all faults and resumes the frozen nodes. Starts a new node if none is alive.
     fn end_faults(&mut self) -> Result<()> {
         self.plan.quieten();
         self.is_stormy = false;
         self.filter = None;
         self.gate = None;
-        // From here on nothing is lost, so what lies in an inbox now will be received.
+        // Lift the inbox limit, so that every frame now in an inbox is received.
         self.broker.bounds.inbox_bytes = usize::MAX;
         self.plan.lease_ms = LAST_LEASE_MS;
         for id in self.in_phase(Phase::Ending) {
@@ -92,7 +96,8 @@ impl Cluster<'_> {
         self.link_all()
     }
 
-    /// Lets what is late arrive, and wakes everybody once more, so that all have heard each other's root since.
+    /// Waits for delayed frames, then wakes every node again so that all exchange their state
+    /// digests.
     fn wake_all(&mut self) -> Result<()> {
         self.run_for(self.plan.late_ms + ARRIVAL_MS)?;
         for id in self.in_phase(Phase::Awake) {
@@ -101,8 +106,9 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// What the living know, together with what is in their inboxes or on the way to them. What combiners told by the heads of
-    /// writers' ids is among it if the living together know these writers; otherwise it is as good as lost.
+    /// Returns the state that must survive: the join of all living replicas and of the frames
+    /// queued for them. Packed counter deltas abbreviate writer ids, so they count only if the
+    /// living replicas know those writers. Otherwise they cannot be decoded.
     fn heritage(&self) -> Result<View> {
         let mut heritage = View::default();
         let Some(witness) = &self.witness else { return Ok(heritage) };
@@ -130,26 +136,27 @@ impl Cluster<'_> {
         for (body, combined) in tallied {
             if heritage.told_by(&combined).is_some() {
                 let said = witness.said(&body, &Body::Combined(combined)).cloned();
-                heritage.join(&witness.model, &said.context("nobody has sent it")?);
+                heritage.join(&witness.model, &said.context("the combined frame was never sent")?);
             }
         }
         Ok(heritage)
     }
 
-    /// A replica's root, as its status tells it.
+    /// Returns a replica's state digest, from `/v1/status`.
     pub fn root(&mut self, id: NodeId) -> Result<String> {
         let response = self.ask(id, &get_request("/v1/status"))?;
-        let status: serde_json::Value = serde_json::from_slice(&response.body).context("the status is no JSON")?;
+        let status: serde_json::Value = serde_json::from_slice(&response.body).context("the status is not JSON")?;
         Ok(status["root"].as_str().context("the status has a root")?.to_owned())
     }
 
     fn is_calm(&mut self, since_ms: u64) -> Result<bool> {
-        // In an overlay with a short interval some sign of life is always under way.
+        // An overlay with a short interval always has a heartbeat in transit, so eventually stop
+        // waiting for an idle network.
         let is_past_all_else = self.plan.overlay_ms.is_some() && since_ms > CALM_MS / 2;
         Ok((self.is_still() || is_past_all_else) && self.is_agreed()?)
     }
 
-    /// Whether all are complete and quiet, and have the same root.
+    /// Returns whether all living replicas are complete and quiet, and have the same state digest.
     fn is_agreed(&mut self) -> Result<bool> {
         let living = self.living();
         if !living.iter().all(|id| self.node(*id).quiet && self.node(*id).serve_anyone) {
@@ -162,14 +169,15 @@ impl Cluster<'_> {
         Ok(roots.iter().all(|root| *root == roots[0]))
     }
 
-    /// Runs until all are calm, at most [`CALM_MS`]. Gives how long it took.
+    /// Runs until the cluster has converged and is idle, and returns the elapsed milliseconds.
+    /// Fails after [`CALM_MS`].
     pub fn calm_down(&mut self) -> Result<u64> {
         let begin = self.now;
         loop {
             if self.is_calm(self.now - begin)? {
                 return Ok(self.now - begin);
             }
-            // Long enough for what is at the same time to happen together.
+            // Advance in steps of 10 ms, so that simultaneous events all run before the next check.
             let until = self.now + 10;
             while self.step(until)? {}
             if self.now > begin + CALM_MS {
@@ -179,12 +187,12 @@ impl Cluster<'_> {
                     let (quiet, complete) = (node.quiet, node.serve_anyone);
                     states.push(format!("{} has root {root}, quiet {quiet}, complete {complete}", node.name));
                 }
-                bail!("not calm after {CALM_MS} ms without faults: {}", states.join("; "));
+                bail!("not converged after {CALM_MS} ms without faults: {}", states.join("; "));
             }
         }
     }
 
-    /// Ends the run and judges it.
+    /// Stops the faults, waits for convergence, and checks the final state.
     pub fn finish(&mut self) -> Result<Verdict> {
         self.end_faults()?;
         let heritage = self.heritage()?;
@@ -195,10 +203,10 @@ impl Cluster<'_> {
         self.tap();
         self.run_for(SILENCE_MS)?;
         let sent = self.tapped_but_snapshots();
-        // In an overlay some sign of life may be under way.
+        // An overlay may still have a heartbeat in transit.
         let quiet = self.is_agreed()? && (self.plan.overlay_ms.is_some() || self.is_still());
         self.published = None;
-        ensure!(sent == 0 && quiet, "after all were quiet, {sent} frames were sent; still calm: {quiet}");
+        ensure!(sent == 0 && quiet, "after all were quiet, {sent} frames were sent; still converged: {quiet}");
         let mut verdict = Verdict { calm_ms, calm_frames, replicas: self.living().len(), ..Verdict::default() };
         if self.witness.is_some() {
             self.judge(&heritage, &mut verdict)?;
@@ -208,11 +216,11 @@ impl Cluster<'_> {
 
     fn judge(&mut self, heritage: &View, verdict: &mut Verdict) -> Result<()> {
         let living = self.living();
-        let witness = self.witness.as_ref().expect("the caller has looked");
+        let witness = self.witness.as_ref().expect("the caller checked that the oracle is enabled");
         let last = witness.view(living[0].0).clone();
         for id in &living {
-            ensure!(*witness.view(id.0) == last, "equal roots, but node {} knows something else", id.0);
-            ensure!(witness.left_to_redo(id.0) == 0, "node {} has writes to do again", id.0);
+            ensure!(*witness.view(id.0) == last, "equal state digests, but the model of node {} differs", id.0);
+            ensure!(witness.left_to_redo(id.0) == 0, "node {} still has writes to reapply", id.0);
         }
         let mut joined = last.clone();
         joined.join_view(heritage);
@@ -255,11 +263,13 @@ impl Cluster<'_> {
         for ((name, data_type), expected) in expected {
             for id in living.clone() {
                 let response = self.ask(id, &read_request(&name, data_type))?;
-                let body: serde_json::Value = serde_json::from_slice(&response.body).context("no JSON")?;
+                let body: serde_json::Value =
+                    serde_json::from_slice(&response.body).context("the response is not JSON")?;
                 let value = (response.status == 200).then(|| body["value"].clone());
                 let kind = data_type.name();
                 if value != expected && self.plan.checkpoints {
-                    // A stored part that is older than another may lack what the other says took an entry's place.
+                    // With checkpoint parts of different ages, a newer part may remove an entry
+                    // whose replacement is missing from an older part.
                     verdict.holes += 1;
                     continue;
                 }

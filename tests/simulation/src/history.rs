@@ -1,4 +1,5 @@
-//! What clients did, and what values follow from that alone.
+//! The history of all client writes. The expected final values are computed from it, independently
+//! of the frames that replicas exchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -12,66 +13,67 @@ use super::model::{Fact, View};
 use super::types::{Content, Deed, Operation};
 use super::value::{self, Cells};
 
-/// A request that wrote.
+/// A request that changed the state, with the entries that it added and removed.
 #[derive(Clone, Debug)]
 pub struct Write {
-    /// Its operations.
+    /// The operations in the request.
     pub operations: Vec<Operation>,
-    /// Who wrote.
+    /// The writer id that the replica used.
     pub writer: WriterId,
-    /// Its own dots.
+    /// The sequence numbers of the dots that the write created.
     pub seqs: Range<u64>,
-    /// What they put.
+    /// The entries that the write added, by dot.
     pub puts: BTreeMap<Dot, Rc<Fact>>,
-    /// What it dropped, its own dots included.
+    /// The dots that the write removed, which may include dots that it created itself.
     pub drops: BTreeSet<Dot>,
-    /// Whether a client was told that it is confirmed.
+    /// Whether the write was acknowledged to the client.
     pub confirmed: bool,
 }
 
 impl Write {
-    /// Its own dots.
+    /// Returns the dots that this write created.
     pub fn own(&self) -> impl Iterator<Item = Dot> + '_ {
         self.seqs.clone().map(|seq| Dot { writer: self.writer, seq: Seq(seq) })
     }
 
-    /// All dots that its chunk speaks of.
+    /// Returns the causal context of the write's delta: the dots that it created or removed.
     pub fn dots(&self) -> BTreeSet<Dot> {
         self.own().chain(self.drops.iter().copied()).collect()
     }
 
-    /// Whether one that knows this knows all that the write did.
+    /// Returns whether `view` contains all of the write's dots and removals.
     pub fn is_known_to(&self, view: &View) -> bool {
         self.own().all(|dot| view.has_seen(dot))
             && self.drops.iter().all(|dot| view.has_seen(*dot) && !view.is_live(*dot))
     }
 
-    /// Whether one that knows this knows of the write and not all that it did.
+    /// Returns whether `view` contains only part of the write.
     pub fn is_torn_in(&self, view: &View) -> bool {
         self.own().any(|dot| view.has_seen(dot)) && !self.is_known_to(view)
     }
 }
 
-/// All requests that wrote.
+/// All writes of a run, with indexes for checking counters.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// In the order in which they were answered.
+    /// The writes in the order in which replicas applied them.
     pub writes: Vec<Write>,
-    /// How much was ever added to and taken from each counter key.
+    /// The sum of all increments and the (negative) sum of all decrements, by counter key.
     counted: BTreeMap<(String, DataType), (i128, i128)>,
-    /// Keys of which something was deleted.
+    /// The keys that were deleted or had a field removed.
     deleted: BTreeSet<(String, DataType)>,
-    /// Every total that was put into a counter.
+    /// Every per-writer counter total that was written, by dot.
     totals: BTreeMap<Dot, Total>,
-    /// Those that somebody other than their writers dropped.
+    /// The dots in `totals` that were removed by a different writer.
     taken: BTreeSet<Dot>,
-    /// The counters in which a write has left a total, by its writer.
+    /// The pairs of writer and counter cell for which a write has stored a total.
     pub with_total: BTreeSet<(WriterId, Cell)>,
-    /// The restart markers: totals of 0 that a write has left below another total.
+    /// The dots of restart markers. A restart marker is a total of 0 that a write stores before its
+    /// real total, to show that the writer counts from zero again.
     pub markers: BTreeSet<Dot>,
 }
 
-/// A writer's total in a counter.
+/// One writer's running total in a counter.
 #[derive(Clone, Debug)]
 struct Total {
     cell: Cell,
@@ -79,7 +81,7 @@ struct Total {
 }
 
 impl History {
-    /// Takes note of a write; gives its index.
+    /// Records a write and returns its index.
     pub fn add(&mut self, write: Write) -> usize {
         for operation in &write.operations {
             let key = (operation.name.clone(), operation.data_type);
@@ -113,25 +115,27 @@ impl History {
         }
     }
 
-    /// Whether this dot put such a total into this counter, and somebody other than its writer deleted it.
+    /// Returns whether `dot` stored the total `amount` in `cell`, and a different writer deleted
+    /// it.
     pub fn was_deleted(&self, dot: Dot, cell: &Cell, amount: i128) -> bool {
         self.taken.contains(&dot) && (&self.totals[&dot].cell, self.totals[&dot].amount) == (cell, amount)
     }
 
-    /// The bounds of what a counter can ever read as.
+    /// Returns the lowest and highest value that a counter can have, given all writes to it.
     pub fn bounds(&self, name: &str, data_type: DataType) -> (i128, i128) {
         let (up, down) = self.counted.get(&(name.to_owned(), data_type)).copied().unwrap_or_default();
         (down, up)
     }
 
-    /// The keys that were ever written.
+    /// Returns every key that was written.
     pub fn keys(&self) -> BTreeSet<(String, DataType)> {
         let operations = self.writes.iter().flat_map(|write| &write.operations);
         operations.map(|operation| (operation.name.clone(), operation.data_type)).collect()
     }
 
-    /// The sum of the increments of a counter key that survive: of each writer, all up to the last one that somebody has
-    /// seen, since each entry holds its writer's total. `None` if something of the key was deleted.
+    /// Returns the expected value of a counter in `view`, or `None` if the key was ever deleted.
+    /// Each entry holds its writer's running total, so all of a writer's increments count up to the
+    /// last one that `view` has seen.
     pub fn sum(&self, name: &str, data_type: DataType, view: &View) -> Option<i128> {
         if self.deleted.contains(&(name.to_owned(), data_type)) {
             return None;
@@ -158,8 +162,8 @@ impl History {
         Some(counted.map(|(_, by)| by).sum())
     }
 
-    /// What a key reads as, from the writes that somebody has seen: what they put and no other of them dropped. A counter
-    /// is left out.
+    /// Returns the expected value of a non-counter key, from the entries that the writes seen by
+    /// `view` added and did not remove.
     pub fn value(&self, name: &str, data_type: DataType, view: &View) -> Option<Value> {
         let known: Vec<&Write> = self.writes.iter().filter(|write| write.own().any(|dot| view.has_seen(dot))).collect();
         let dropped: BTreeSet<Dot> = known.iter().flat_map(|write| &write.drops).copied().collect();

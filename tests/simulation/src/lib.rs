@@ -1,26 +1,37 @@
-//! A cluster in virtual time, everything in it decided by one seed: broker, platform, clients and their faults. What is
-//! simulated are real replicas (the core natively, or the component itself); only what surrounds them is a model.
+//! Deterministic simulation of a Dayfly cluster in virtual time. One seed decides the behaviour and
+//! faults of the broker, the platform and the clients. The replicas are real (the native core or
+//! the component); only their environment is simulated.
 //!
-//! `plan.rs` draws what a run is like, `cluster.rs` holds the nodes and the events, `call.rs` makes calls, `delivery.rs` carries frames to the broker and back, with
-//! accidents, `platform.rs` freezes and kills, `client.rs` makes requests that `drawn.rs` makes up. `model.rs` knows every dot that was ever made and what each replica can
-//! know of it, and is asked after each call whether the replica agrees; `types.rs` says in plain words what an operation
-//! does and what a key reads as; `finish.rs` ends the faults and judges what is left.
+//! - `plan.rs` derives the parameters of a run from its seed.
+//! - `cluster.rs` holds the nodes and the event queue, and `call.rs` calls into the replicas.
+//! - `delivery.rs` carries frames through the broker, and `platform.rs` freezes and kills nodes.
+//! - `client.rs` sends the random operations from `generate.rs`.
+//! - `oracle.rs` compares each replica with the reference model (`model.rs`) after every call.
+//! - `types.rs` and `value.rs` are the reference semantics of writes and reads.
+//! - `finish.rs` stops the faults and checks the final state.
 //!
 //! [`features`] runs a second workload on the same cluster, with all features at once, and checks
 //! it against a model that sees only requests and responses.
 //!
-//! # What is checked
+//! # Checks
 //!
-//! *Throughout*: no call panics; every frame keeps the bounds, decodes, and encodes to the same bytes; every chunk tells
-//! the truth (a dot that it calls live was made with that content, one that it calls dead was dropped by some write); each
-//! replica's state is exactly what the chunks that it received and the writes that it answered amount to; a write's answer
-//! waits for a frame that carries the whole write; a refused request changes nothing; every value that is read is the one
-//! that plain words give for what the replica has seen, and no counter is ever above what was counted; a read with
-//! `dayfly-after` sees the writes it names; members are shown as awake, dormant or gone exactly as what they announced says.
+//! Throughout the run:
 //!
-//! *At the end*, when faults have stopped and every replica that lives was woken once: within [`finish::CALM_MS`] all are
-//! complete, agree and are quiet, and then nothing more is sent. What any of them had (its state, and what lay in its
-//! inbox or was on the way to it) is in the state of all. Values follow from the history of requests alone.
+//! - No call panics.
+//! - Every frame respects the size limit, decodes, and re-encodes to the same bytes.
+//! - Every live dot in a chunk has its original content, and every dead dot was removed by a write.
+//! - Each replica's state is exactly the join of its own writes and the chunks that it received.
+//! - A write is acknowledged only after a frame that carries the whole write is confirmed.
+//! - A rejected request changes nothing.
+//! - Every read matches the reference semantics, and no counter exceeds the sum of its increments.
+//! - A read with `dayfly-after` sees the writes in the session token.
+//! - Members are listed as awake, dormant or gone according to their announcements.
+//!
+//! At the end, after the faults have stopped and every surviving replica has been woken:
+//!
+//! - All replicas are complete, converged and quiet within [`finish::CALM_MS`], then send nothing.
+//! - The final state includes each survivor's state and the frames that were queued for it.
+//! - The final values follow from the history of requests alone.
 
 mod call;
 pub mod chance;

@@ -1,4 +1,5 @@
-//! One live replica as a runner with virtual time drives it: the calls of wit/, with the time as an argument.
+//! The interface through which the simulation drives one replica: the WIT exports, with virtual
+//! time as an argument. Also implements that interface for the native core.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,34 +14,37 @@ use dayfly_core::time::{Timestamp, Turn};
 
 use crate::chance::Chance;
 
-/// The calls of wit/ on one instance, after its `start`. An error means that the instance trapped, which no call may do.
+/// The WIT exports of one started instance. An error means that the instance trapped, which is
+/// always a bug.
 pub trait Life {
-    /// The replica's name.
+    /// Returns the replica's name.
     fn name(&self) -> String;
-    /// Its incarnation.
+    /// Returns the replica's incarnation number.
     fn incarnation(&self) -> u64;
-    /// `lifecycle.wake`.
+    /// Calls the `lifecycle.wake` export.
     fn wake(&mut self, now: Timestamp, awake_until: Timestamp) -> Result<Effects>;
-    /// `lifecycle.tick`.
+    /// Calls the `lifecycle.tick` export.
     fn tick(&mut self, now: Timestamp) -> Result<Effects>;
-    /// `lifecycle.suspend`.
+    /// Calls the `lifecycle.suspend` export.
     fn suspend(&mut self, now: Timestamp) -> Result<Effects>;
-    /// `lifecycle.leave`.
+    /// Calls the `lifecycle.leave` export.
     fn leave(&mut self, now: Timestamp) -> Result<Effects>;
-    /// `inbox.receive`.
+    /// Calls the `inbox.receive` export.
     fn receive(&mut self, now: Timestamp, bodies: &[Vec<u8>]) -> Result<Effects>;
-    /// `outbox.settle`.
+    /// Calls the `outbox.settle` export.
     fn settle(&mut self, now: Timestamp, receipts: &[Receipt]) -> Result<Effects>;
-    /// `api.invoke`.
+    /// Calls the `api.invoke` export.
     fn invoke(&mut self, now: Timestamp, request: &Request) -> Result<Response>;
-    /// `checkpoint.save`.
+    /// Calls the `checkpoint.save` export.
     fn save(&mut self, now: Timestamp, since: u64) -> Result<Saved>;
-    /// `checkpoint.load`; the inner error is the part's refusal.
+    /// Calls the `checkpoint.load` export. The inner error means that the replica rejected the
+    /// part.
     fn load(&mut self, now: Timestamp, chunk: &[u8]) -> Result<Result<Effects, String>>;
-    /// `checkpoint.replay`.
+    /// Calls the `checkpoint.replay` export.
     fn replay(&mut self, now: Timestamp, bodies: &[Vec<u8>], end: bool) -> Result<Effects>;
 
-    /// `overlay.set-neighbours`; the inner error is the refusal.
+    /// Calls the `overlay.set-neighbours` export. The inner error means that the replica rejected
+    /// the arguments.
     fn set_neighbours(
         &mut self,
         now: Timestamp,
@@ -48,7 +52,7 @@ pub trait Life {
         interval_ms: u32,
     ) -> Result<Result<Effects, String>>;
 
-    /// `folding.hold`.
+    /// Calls the `folding.hold` export, which disables folding.
     fn hold_folding(&mut self) -> Result<()>;
 
     /// Reports a new connection to the broker, if the instance supports that.
@@ -58,34 +62,36 @@ pub trait Life {
         }
     }
 
-    /// The replica's state, where there is a way to look into it.
+    /// Returns the replica's store, or `None` if it is inaccessible, as in a WebAssembly instance.
     fn store(&self) -> Option<&Store> {
         None
     }
 
-    /// The replica itself, likewise: for `calls` and `leases`.
+    /// Returns the native replica, for the `calls` and `leases` interfaces. `None` for a
+    /// WebAssembly instance.
     fn replica(&mut self) -> Option<&mut Replica> {
         None
     }
 }
 
-/// What `start` gives: an instance with its first effects, or the refusal.
+/// The result of `start`: the instance and its first effects, or the replica's error message.
 pub type Started = Result<(Box<dyn Life>, Effects), String>;
 
-/// Makes instances of one kind.
+/// Creates replica instances of one implementation or version.
 pub trait Maker: Send + Sync {
-    /// `lifecycle.start` on a new instance, whose randomness all comes of `chance`. The outer error means that there is
-    /// no instance to be had.
+    /// Creates an instance and calls `lifecycle.start`. The instance draws all randomness from
+    /// `rng`. The outer error means that the instance could not be created.
     fn start(&self, config: &Config, now: Timestamp, chance: Chance) -> Result<Started>;
 }
 
-/// Makes instances of the core alone.
+/// Creates replicas that run the core natively.
 pub struct CoreMaker;
 
-/// The same, whose replicas move to a fresh instance now and then: nobody is to notice.
+/// Creates native replicas that periodically transfer their state to a fresh instance. This
+/// recycling must be invisible to clients and peers.
 #[derive(Default)]
 pub struct MovingMaker {
-    /// How often they did.
+    /// Number of times any of the replicas was recycled.
     pub moves: Arc<AtomicU64>,
 }
 
@@ -95,17 +101,18 @@ struct CoreLife {
     moving: Option<Moving>,
 }
 
-/// What it takes to move.
+/// The state needed to recycle an instance periodically.
 struct Moving {
     config: Config,
     moves: Arc<AtomicU64>,
     ticks: u64,
-    /// It has not been saved since: its versions have begun anew.
+    /// Whether the instance was recycled since the last save. Recycling resets the checkpoint
+    /// version, so the next save must be a full one.
     has_just_moved: bool,
     holds_folding: bool,
 }
 
-/// A replica tries to move at every so many ticks.
+/// Number of ticks between attempts to recycle an instance.
 const TICKS_A_MOVE: u64 = 16;
 
 impl Maker for CoreMaker {
@@ -129,7 +136,7 @@ impl CoreLife {
         Ok((Box::new(Self { replica, chance, moving }), effects))
     }
 
-    /// Goes on in a fresh instance if it is time, and nothing is under way.
+    /// Transfers the replica to a fresh instance if recycling is due and no work is in progress.
     fn move_on(&mut self, now: Timestamp) -> Result<()> {
         let Self { replica, chance, moving: Some(moving) } = self else { return Ok(()) };
         moving.ticks += 1;
@@ -139,8 +146,8 @@ impl CoreLife {
         let Some(pieces) = replica.pack(now) else { return Ok(()) };
         let mut turn = Turn { now, chance: &mut || chance.number() };
         let unpacked = Replica::unpack(moving.config.clone(), &pieces, &mut turn);
-        let (moved, _) = unpacked.map_err(|refusal| anyhow::anyhow!("it cannot move: {refusal}"))?;
-        anyhow::ensure!(moved.store().root() == replica.store().root(), "its state is another after it has moved");
+        let (moved, _) = unpacked.map_err(|refusal| anyhow::anyhow!("cannot recycle the instance: {refusal}"))?;
+        anyhow::ensure!(moved.store().root() == replica.store().root(), "recycling changed the state digest");
         *replica = moved;
         if moving.holds_folding {
             replica.hold_folding();

@@ -1,5 +1,6 @@
-//! What there is to know, and what each replica knows of it: plain sets of dots, joined dot by dot. It is told of each write
-//! when it is answered and of each chunk when it is received, and is asked after each call whether the replica agrees.
+//! The reference model of replicated state: every dot ever created, and each replica's expected
+//! state as plain sets that are joined dot by dot. The oracle feeds it every write and received
+//! chunk, and compares it with the real store after each call.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -17,26 +18,27 @@ use serde_json::Value;
 use super::types::Content;
 use super::value::{self, Cells};
 
-/// What a dot put.
+/// The entry that was written under one dot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fact {
-    /// Where.
+    /// The location of the entry.
     pub cell: Cell,
-    /// What.
+    /// The decoded payload of the entry.
     pub content: Content,
 }
 
-/// All dots that were ever made.
+/// Every dot created in the run, with its entry and the writes that removed it.
 #[derive(Clone, Debug, Default)]
 pub struct Model {
-    /// What each dot put; `None` for the dot of a write that only dropped.
+    /// The entry of each dot. `None` for the dot of a write that only removed entries.
     facts: BTreeMap<Dot, Option<Rc<Fact>>>,
-    /// The dots whose entries some write dropped, with the own dots of each write that did.
+    /// For each removed dot, the writes that removed it, identified by writer and sequence numbers.
     dropped: BTreeMap<Dot, Vec<(WriterId, std::ops::Range<u64>)>>,
 }
 
 impl Model {
-    /// Takes note of what a write made: all its dots, with what they put, and what it dropped.
+    /// Records a write: the dots that it created, the entries that it added and the dots that it
+    /// removed.
     pub fn made(
         &mut self,
         writer: WriterId,
@@ -53,38 +55,42 @@ impl Model {
         }
     }
 
-    /// Whether a dot of this writer was made.
+    /// Returns whether this writer has created any dot.
     pub fn knows_writer(&self, writer: WriterId) -> bool {
         self.facts.range(Dot { writer, seq: Seq(0) }..).next().is_some_and(|(dot, _)| dot.writer == writer)
     }
 
-    /// Whether some write dropped a dot's entry.
+    /// Returns whether any write has removed the entry of `dot`.
     pub fn is_dropped(&self, dot: Dot) -> bool {
         self.dropped.contains_key(&dot)
     }
 
-    /// What a dot put.
+    /// Returns the entry that was written under `dot`, if any.
     pub fn fact(&self, dot: Dot) -> Option<&Rc<Fact>> {
         self.facts.get(&dot)?.as_ref()
     }
 
-    /// How many dots there are.
+    /// Returns the number of dots created.
     pub fn len(&self) -> usize {
         self.facts.len()
     }
 
-    /// Whether there is no dot.
+    /// Returns whether no dot has been created.
     pub fn is_empty(&self) -> bool {
         self.facts.is_empty()
     }
 
-    /// Whether everything that a chunk says is true.
+    /// Checks a chunk against the model: every dot must exist, live entries must have their
+    /// original content, and missing entries must have been removed by some write.
     pub fn check(&self, chunk: &Chunk) -> Result<()> {
         for part in &chunk.parts {
             let mut entries = part.entries.iter().peekable();
             for seq in part.context.iter().flat_map(|(low, high)| low..=high) {
                 let dot = Dot { writer: part.writer, seq: Seq(seq) };
-                let fact = self.facts.get(&dot).with_context(|| format!("a chunk speaks of {dot:?}: never made"))?;
+                let fact = self
+                    .facts
+                    .get(&dot)
+                    .with_context(|| format!("a chunk contains {dot:?}, which was never created"))?;
                 match (entries.next_if(|entry| entry.seq == seq), fact) {
                     (Some(entry), Some(fact)) => {
                         let cell = &chunk.cells[entry.cell as usize];
@@ -98,7 +104,7 @@ impl Model {
                     (None, Some(fact)) => {
                         ensure!(
                             self.dropped.contains_key(&dot),
-                            "a chunk says {dot:?} is no more; nobody dropped {fact:?}"
+                            "a chunk marks {dot:?} as removed, but no write removed {fact:?}"
                         );
                     }
                     (None, None) => {}
@@ -110,7 +116,7 @@ impl Model {
     }
 }
 
-/// What one replica knows.
+/// The expected state of one replica: its causal context and its live entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct View {
     seen: BTreeMap<WriterId, BTreeSet<u64>>,
@@ -119,29 +125,30 @@ pub struct View {
 }
 
 impl View {
-    /// Whether a dot was seen.
+    /// Returns whether `dot` is in the causal context.
     pub fn has_seen(&self, dot: Dot) -> bool {
         self.seen.get(&dot.writer).is_some_and(|seen| seen.contains(&dot.seq.0))
     }
 
-    /// Whether a dot's entry is live.
+    /// Returns whether the entry of `dot` is live.
     pub fn is_live(&self, dot: Dot) -> bool {
         self.live.contains_key(&dot)
     }
 
-    /// The greatest sequence number of a writer that was seen; 0 if none was.
+    /// Returns the highest sequence number seen from `writer`, or 0 if there is none.
     pub fn tail(&self, writer: WriterId) -> u64 {
         self.seen.get(&writer).and_then(BTreeSet::last).copied().unwrap_or(0)
     }
 
-    /// The one writer of whose dots some were seen and whose id begins so.
+    /// Returns the known writer whose id starts with `head`, or `None` unless exactly one matches.
     pub fn writer_with(&self, head: Head) -> Option<WriterId> {
         let mut found = self.seen.keys().copied().filter(|writer| Head::of(*writer) == head);
         found.next().filter(|_| found.next().is_none())
     }
 
-    /// All that a combined frame says, as somebody understands it who knows this: each head means the first known writer whose id
-    /// begins so. `None`: the ids that are meant are others.
+    /// Expands a combined frame into a chunk, as a replica with this state would. Each id prefix
+    /// resolves to the first known writer that matches. Returns `None` if a prefix is unknown or
+    /// the checksum shows a wrong match.
     pub fn told_by(&self, combined: &Combined) -> Option<Chunk> {
         let Combined { members: _, tally, chunk } = combined;
         let mut told = Chunk { cells: [&chunk.cells[..], &tally.cells].concat(), parts: chunk.parts.clone() };
@@ -172,7 +179,7 @@ impl View {
         Some(told)
     }
 
-    /// All dots that were seen.
+    /// Returns all dots in the causal context.
     pub fn dots(&self) -> impl Iterator<Item = Dot> + '_ {
         let of = |(writer, seqs): (&WriterId, &BTreeSet<u64>)| {
             let writer = *writer;
@@ -181,18 +188,18 @@ impl View {
         self.seen.iter().flat_map(of)
     }
 
-    /// The live entries of a cell.
+    /// Returns the live entries of a cell.
     pub fn of_cell(&self, cell: &Cell) -> impl Iterator<Item = (Dot, &Rc<Fact>)> + use<'_> {
         let dots = self.cells.get(cell).into_iter().flatten();
         dots.map(|dot| (*dot, &self.live[dot]))
     }
 
-    /// The cells that have live entries.
+    /// Returns the cells that have live entries.
     pub fn cells(&self) -> impl Iterator<Item = &Cell> + '_ {
         self.cells.keys()
     }
 
-    /// The value of a key.
+    /// Returns the expected value of a key, or `None` if the key does not exist.
     pub fn read(&self, name: &str, data_type: DataType) -> Option<Value> {
         let of_key = |cell: &&Cell| *cell.name == *name && cell.key_type == data_type;
         let entries = |cell: &Cell| self.of_cell(cell).map(|(dot, fact)| (dot, fact.content.clone())).collect();
@@ -200,8 +207,8 @@ impl View {
         value::of_key(data_type, &cells)
     }
 
-    /// Whether a baseline of this key may be subtracted from a total that has started again, since dots of its writer are missing of
-    /// which one may be the restart marker.
+    /// Returns whether a baseline may be wrongly subtracted from this counter. That can happen if
+    /// the writer has restarted its total and the restart marker is among its missing dots.
     pub fn may_lack_a_restart(&self, name: &str, data_type: DataType) -> bool {
         self.of_cell(&Cell::of_key(name, data_type).baselines()).any(|(_, fact)| match fact.content {
             Content::Baseline(_, Dot { writer, seq }, _) => {
@@ -211,7 +218,7 @@ impl View {
         })
     }
 
-    /// Takes in what a write of this replica's own did.
+    /// Applies a local write of this replica.
     pub fn write(
         &mut self,
         writer: WriterId,
@@ -229,13 +236,14 @@ impl View {
         }
     }
 
-    /// Joins a chunk whose truth was checked.
+    /// Joins a chunk that has already been checked against the model.
     pub fn join(&mut self, model: &Model, chunk: &Chunk) {
         let dead = self.join_piece(model, chunk);
         dead.iter().for_each(|dot| self.bury(*dot));
     }
 
-    /// Joins what is live in a chunk, and gives what it says is dead.
+    /// Joins only the live entries of a chunk, and returns the dots that the chunk marks as
+    /// removed.
     pub fn join_piece(&mut self, model: &Model, chunk: &Chunk) -> BTreeSet<Dot> {
         let mut dead = BTreeSet::new();
         for part in &chunk.parts {
@@ -251,7 +259,8 @@ impl View {
         dead
     }
 
-    /// Takes in of these dead dots those that a store knows to be dead; gives the others.
+    /// Applies the removals in `dead` that the real `store` has applied, and returns the remaining
+    /// ones.
     pub fn follow(&mut self, dead: BTreeSet<Dot>, store: &Store) -> BTreeSet<Dot> {
         let mut live: BTreeMap<WriterId, BTreeSet<u64>> = BTreeMap::new();
         for dot in &dead {
@@ -263,7 +272,7 @@ impl View {
         held
     }
 
-    /// Takes in of what another replica knows that which a store knows in the same way.
+    /// Joins those dots of `other` that the real `store` has in the same state, live or removed.
     pub fn follow_view(&mut self, other: &Self, store: &Store) {
         for (writer, seqs) in &other.seen {
             let live: BTreeSet<u64> = store.live(*writer).collect();
@@ -285,7 +294,7 @@ impl View {
         self.unlink(dot);
     }
 
-    /// Joins what another replica knows.
+    /// Joins the expected state of another replica.
     pub fn join_view(&mut self, other: &Self) {
         for (writer, seqs) in &other.seen {
             for seq in seqs {
@@ -314,16 +323,21 @@ impl View {
         }
     }
 
-    /// Whether for all that is gone a write is known that took it, or one that took what that one wrote. Where none is,
-    /// what took its place can be lost, and others that still have what is gone would lose it too.
+    /// Checks that for each removed entry, this state has seen the removing write or a write that
+    /// superseded it. Otherwise the removal could spread to other replicas while the entry's
+    /// replacement is lost.
     pub fn check_reasons(&self, model: &Model) -> Result<()> {
         for dot in self.dots().filter(|dot| !self.is_live(*dot) && model.fact(*dot).is_some()) {
-            ensure!(self.has_reason(model, dot, &mut BTreeSet::new()), "{dot:?} is gone, and nobody knows why");
+            ensure!(
+                self.has_reason(model, dot, &mut BTreeSet::new()),
+                "{dot:?} is removed, but the removing write is unknown"
+            );
         }
         Ok(())
     }
 
-    /// Whether a write is known that dropped a dot; `asked` are those that were asked before.
+    /// Returns whether this state has seen a write that removed `dot`, directly or transitively.
+    /// `visited` holds the dots already examined.
     fn has_reason(&self, model: &Model, dot: Dot, asked: &mut BTreeSet<Dot>) -> bool {
         asked.insert(dot)
             && model.dropped.get(&dot).into_iter().flatten().any(|(writer, seqs)| {
@@ -332,10 +346,10 @@ impl View {
             })
     }
 
-    /// Whether a replica's store is exactly this.
+    /// Checks that `store` has exactly this causal context and these live dots.
     pub fn check(&self, model: &Model, store: &Store) -> Result<()> {
         let writers = store.context().map(|(writer, _)| writer);
-        ensure!(writers.eq(self.seen.keys().copied()), "the store has seen other writers than it was told of");
+        ensure!(writers.eq(self.seen.keys().copied()), "the store's writers differ from the model's");
         for (writer, seen) in store.context() {
             let expected = &self.seen[&writer];
             let seqs = seen.iter().flat_map(|(low, high)| low..=high);
@@ -357,7 +371,7 @@ impl View {
         self.live.range(range).map(|(dot, _)| *dot)
     }
 
-    /// Whether a replica's store holds exactly these contents, where exactly these dots are live.
+    /// Checks that the entries in `store` have exactly the expected cells and payloads.
     pub fn check_contents(&self, store: &Store) -> Result<()> {
         let mut count = 0;
         for (cell, found) in store.cells_from(&Cell::of_key("", DataType::ALL[0])) {

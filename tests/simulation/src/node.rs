@@ -1,4 +1,4 @@
-//! A replica with what its host holds for it.
+//! A simulated node: one replica and the state that its host keeps for it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -11,85 +11,86 @@ use dayfly_host::memory_broker::Delivery;
 
 use crate::life::Life;
 
-/// Names a node of a cluster: one life of a replica.
+/// Index of a node in the cluster. A restarted replica gets a new id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeId(pub usize);
 
-/// What the platform lets a node do.
+/// The lifecycle phase of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Its host makes calls.
+    /// The node is running and receives calls from its host.
     Awake,
-    /// It was suspended or has left; its last frames are on their way.
+    /// The node is suspending or shutting down, and is publishing its last frames.
     Ending,
-    /// Nothing happens. It does not know.
+    /// The node is paused and receives no calls. The replica is not notified.
     Frozen,
-    /// It will never be called again.
+    /// The node has terminated and is never called again.
     Dead,
 }
 
-/// A node.
+/// A replica together with the state of its simulated host.
 pub struct Node {
     /// The replica's name.
     pub name: String,
-    /// The replica.
+    /// The instance that runs the replica.
     pub life: Box<dyn Life>,
-    /// Its configuration.
+    /// The configuration that the replica was started with.
     pub config: Config,
-    /// What it may do.
+    /// The node's current lifecycle phase.
     pub phase: Phase,
-    /// Whether it ends for good.
+    /// Whether the node has begun a graceful shutdown.
     pub leaves: bool,
-    /// By how much its clock is wrong, in milliseconds.
+    /// Offset of the node's clock from simulation time, in milliseconds.
     pub offset_ms: i64,
-    /// Changes with each beginning of an awake period and each end, so that an event can tell that it is of another one.
+    /// Incremented whenever an awake period starts or ends, so that stale events can be ignored.
     pub period: u64,
-    /// When to tick.
+    /// The local time at which the replica requested its next tick, if any.
     pub tick_at: Option<Timestamp>,
-    /// Changes with `tick_at`.
+    /// Incremented whenever the tick is rescheduled, so that stale tick events can be ignored.
     pub tick_order: u64,
-    /// What the last call said.
+    /// Whether the replica wants to consume the `anyone` queue, according to its latest effects.
     pub serve_anyone: bool,
-    /// What the last call said.
+    /// Whether the replica has no pending work, according to its latest effects.
     pub quiet: bool,
-    /// Frames that the host has not published.
+    /// Frames that the host has not published yet.
     pub outgoing: VecDeque<Frame>,
-    /// Whether an event will publish them.
+    /// Whether an event is scheduled to publish the next outgoing frame.
     pub is_pumping: bool,
-    /// Whether an event will empty the inbox.
+    /// Whether an event is scheduled to poll the inbox.
     pub is_polling: bool,
-    /// Published frames that the host has not reported on.
+    /// Published frames whose outcome has not been reported to the replica yet.
     pub outstanding: BTreeMap<FrameId, ()>,
-    /// Outcomes that came while it was frozen.
+    /// Publish outcomes that arrived while the node was frozen.
     pub late: Vec<Receipt>,
-    /// How many bodies were given to `receive` since the start.
+    /// Number of frames passed to `receive` since the node started.
     pub received: u64,
-    /// The messages of the queue `combiner` that are not acknowledged, with their numbers among all that were received.
+    /// Unacknowledged messages from the `combiner` queue, each with its position in the `received`
+    /// count.
     pub taken: VecDeque<(u64, Delivery<Rc<[u8]>>)>,
-    /// Whether its link to the broker was lost, and there is no new one.
+    /// Whether the node has lost its broker connection and not reconnected yet.
     pub is_detached: bool,
-    /// Whether it waits for the log.
+    /// Whether the replica has requested a replay of the broker log.
     pub wants_replay: bool,
-    /// Which entries of the log are to be read, while it is.
+    /// The log positions that remain to be replayed, or `None` if no replay is in progress.
     pub replaying: Option<Range<usize>>,
-    /// The version of the last checkpoint.
+    /// The version of the node's last saved checkpoint.
     pub saved: u64,
-    /// The neighbours that it was told, by name.
+    /// The names of the node's overlay neighbours.
     pub neighbours: Vec<String>,
 }
 
 impl Node {
-    /// What its clock shows at this time of the simulation.
+    /// Converts the simulation time `now` to the node's local time.
     pub fn clock(&self, now: u64) -> Timestamp {
         Timestamp(now.saturating_add_signed(self.offset_ms))
     }
 
-    /// When its clock shows this time.
+    /// Converts the node's local time `at` to simulation time.
     pub fn moment(&self, at: Timestamp) -> u64 {
         at.0.saturating_add_signed(-self.offset_ms)
     }
 
-    /// Whether it is not dead.
+    /// Returns whether the node is alive, even if frozen.
     pub fn lives(&self) -> bool {
         self.phase != Phase::Dead
     }

@@ -1,78 +1,83 @@
-//! What a run is like: drawn from its seed, so that seeds differ in kind and not only in chance.
+//! The parameters of a run. They are derived from the seed, so that seeds differ in workload and
+//! fault mix as well as in their random choices.
 
 use dayfly_core::config::Config;
 
 use crate::chance::Chance;
 
-/// The least log that there may be, in bytes.
+/// The smallest allowed size of the broker log, in bytes.
 const LOG_BYTES: u64 = 16 << 20;
 
-/// Chances are in thousandths, times in milliseconds.
+/// The workload, fault rates and configuration of a run. Probabilities are in thousandths, and
+/// times in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
-    /// Replicas at the begin, the founder included.
+    /// Number of replicas at the start, including the one that creates the database.
     pub founders: usize,
-    /// The most replicas that live at once.
+    /// Maximum number of replicas alive at once.
     pub nodes_max: usize,
-    /// For how long there are faults.
+    /// Duration of the phase with random requests and faults.
     pub storm_ms: u64,
-    /// The pause between two requests, on average.
+    /// Mean interval between client requests.
     pub request_ms: u64,
-    /// Whether keys are deleted and fields removed.
+    /// Whether clients delete keys and remove map fields.
     pub deletes: bool,
-    /// Whether clients mostly count, so that combiners have much to tell in few bits.
+    /// Whether clients mostly write counters, which exercises the combiners' packed counter deltas.
     pub counts: bool,
-    /// The pause between two deeds of the platform, on average.
+    /// Mean interval between platform actions, such as starting or freezing a node.
     pub platform_ms: u64,
-    /// Whether all are killed at once, now and then; there is a log then.
+    /// Whether all replicas are occasionally killed at once. Requires the broker log.
     pub falls: bool,
-    /// Whether the log grows by more than the replicas write.
+    /// Whether filler is appended to the broker log to trigger snapshots.
     pub fills_log: bool,
-    /// Whether replicas are killed or leave.
+    /// Whether replicas are killed or shut down.
     pub kills: bool,
     /// Whether replicas are frozen.
     pub freezes: bool,
-    /// Whether some sleep for longer than the retention.
+    /// Whether some freezes last longer than the retention.
     pub long_sleeps: bool,
-    /// Whether clocks jump.
+    /// Whether replicas' clocks jump within the allowed skew.
     pub jumps: bool,
-    /// Whether replicas are saved, and newcomers begin with what was saved.
+    /// Whether replicas save checkpoints, and new replicas load them.
     pub checkpoints: bool,
-    /// A frame does not get to one of its inboxes.
+    /// Probability that a frame is lost on the way to one inbox.
     pub loss: u64,
-    /// A frame gets there twice.
+    /// Probability that a frame is delivered twice.
     pub duplication: u64,
-    /// A frame is late.
+    /// Probability that a frame is delayed.
     pub lateness: u64,
-    /// How late, at most.
+    /// Maximum extra delay of a delayed frame.
     pub late_ms: u64,
-    /// A publish is not confirmed.
+    /// Probability that a publish fails.
     pub failure: u64,
-    /// How long a host takes to publish the next frame, at most.
+    /// Maximum delay before a host publishes the next frame.
     pub publish_ms: u64,
-    /// How long a confirmation takes, at most.
+    /// Maximum delay before the broker reports the outcome of a publish.
     pub confirm_ms: u64,
-    /// The bound of an inbox.
+    /// Capacity of each inbox, in bytes.
     pub inbox_bytes: usize,
-    /// How long an awake period lasts.
+    /// Length of an awake period.
     pub lease_ms: u64,
-    /// The most frames a call of `receive`.
+    /// Maximum number of frames per call to `receive`.
     pub batch: u64,
-    /// How long a host takes to look into an inbox, at most.
+    /// Maximum delay before a host polls its inbox.
     pub poll_ms: u64,
-    /// Whether replicas fold. The witness follows each dot, so such runs are judged by their values alone.
+    /// Whether folding is enabled. The oracle tracks every dot and cannot model folding, so it is
+    /// disabled in such runs.
     pub folds: bool,
-    /// Whether the broker keeps what bounded counters rest on: it keeps the order of a sender's frames, and confirms a frame when it is
-    /// in every inbox. Hosts then report each new connection.
+    /// Whether the broker provides the guarantees that bounded counters need: it keeps each
+    /// sender's frames in order, and confirms a frame only once it is in every inbox. Hosts then
+    /// also report each reconnection.
     pub is_faithful: bool,
-    /// The configuration of all.
+    /// The configuration shared by all replicas.
     pub config: Config,
-    /// How often replicas speak to their neighbours in an overlay; none: they speak to everyone.
+    /// Interval at which replicas send to their overlay neighbours. `None` if they broadcast
+    /// instead.
     pub overlay_ms: Option<u32>,
 }
 
 impl Plan {
-    /// The plan of a seed.
+    /// Derives a random plan from `seed`.
     pub fn draw(seed: u64) -> Self {
         let mut chance = Chance::new(seed, "plan");
         let mut pick = |choices: &[u64]| choices[chance.below(choices.len() as u64) as usize];
@@ -114,7 +119,7 @@ impl Plan {
             folds: false,
             is_faithful: false,
         };
-        // Drawn last, so that these do not change what a seed is like otherwise.
+        // Draw these last, so that they do not change a seed's other parameters.
         if pick(&[0, 0, 1]) == 1 {
             plan.config.combine_above = pick(&[0, 1, 2, 3]) as u32;
             plan.config.combine_ms = pick(&[20, 50, 200]) as u32;
@@ -125,17 +130,17 @@ impl Plan {
             plan.fills_log = pick(&[0, 1]) == 1;
         }
         let overlay_ms = pick(&[0, 0, 0, 20, 100, 300]) as u32;
-        // A log has nothing of what goes along links.
+        // Overlay frames bypass the broker log, so the two cannot be used together.
         plan.overlay_ms = (overlay_ms > 0 && plan.config.log_bytes == 0).then_some(overlay_ms);
         if pick(&[0, 0, 0, 1]) == 1 {
-            // A busy machine: whoever has its turn seldom takes in much at once.
+            // Simulate an overloaded machine, whose hosts poll rarely and receive large batches.
             (plan.poll_ms, plan.batch) = (200, 300);
         }
         plan.counts = plan.combines() && pick(&[0, 1, 1]) == 1;
         plan
     }
 
-    /// A cluster without faults, whose replicas are awake throughout.
+    /// Returns a plan without faults, in which replicas stay awake.
     pub fn calm() -> Self {
         Self {
             founders: 1,
@@ -170,12 +175,12 @@ impl Plan {
         }
     }
 
-    /// Whether so many may be awake that what is for everyone goes through the combiner.
+    /// Returns whether enough replicas can be awake for broadcasts to go through a combiner.
     pub fn combines(&self) -> bool {
         (self.config.combine_above as usize) < self.nodes_max
     }
 
-    /// The same without faults from now on. Clocks stay as wrong as they are.
+    /// Disables all further faults. Clocks keep their current offsets.
     pub fn quieten(&mut self) {
         self.kills = false;
         self.falls = false;

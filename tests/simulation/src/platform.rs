@@ -1,4 +1,5 @@
-//! A model of the platform: it starts replicas, freezes and thaws them, kills them without notice, and its clocks are wrong.
+//! The simulated serverless platform. It starts, freezes, resumes and kills replicas without
+//! notice, and skews their clocks.
 
 use anyhow::{Result, ensure};
 use dayfly_core::effect::{Receipt, Verdict};
@@ -11,7 +12,7 @@ use super::node::{NodeId, Phase};
 use super::summary::summary;
 
 impl Cluster<'_> {
-    /// Starts the first replicas, and the deeds of platform and clients.
+    /// Starts the initial replicas, and schedules the first platform action and client request.
     pub fn begin(&mut self) -> Result<()> {
         self.is_stormy = true;
         for nth in 0..self.plan.founders {
@@ -23,18 +24,20 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// A pause that is so long on average.
+    /// Returns a random delay in milliseconds with a mean of about `average_ms`.
     pub fn pause(&mut self, average_ms: u64) -> u64 {
         1 + self.chance.below(2 * average_ms)
     }
 
     fn draw_offset(&mut self) -> i64 {
         let skew_ms = self.plan.config.skew_ms;
-        // Any two clocks differ by at most the skew.
+        // Keep every offset within half the skew, so that any two clocks differ by at most the
+        // skew.
         self.chance.below(skew_ms + 1) as i64 - (skew_ms / 2) as i64
     }
 
-    /// Starts a replica, as the founder or as a newcomer, with or without the stored state.
+    /// Starts and wakes a replica, which may load the checkpoint first. With `is_founder`, the
+    /// replica does not wait to bootstrap from a peer.
     pub fn give_birth(&mut self, founds: bool) -> Result<NodeId> {
         let mut config = self.plan.config.clone();
         if founds {
@@ -50,7 +53,8 @@ impl Cluster<'_> {
         Ok(id)
     }
 
-    /// Loads what was stored: here and there an older piece, or none.
+    /// Loads the checkpoint into a node, randomly skipping parts or using outdated versions of
+    /// them.
     fn load_checkpoint(&mut self, id: NodeId) -> Result<()> {
         let parts: Vec<Vec<Vec<u8>>> = self.checkpoint.values().cloned().collect();
         for versions in parts {
@@ -64,8 +68,8 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// Tells those that are awake who their neighbours are: a ring of all that live, each linked to the two next to it on
-    /// either side. Whoever is frozen is told when it is thawed, so that for a while not all links have two ends.
+    /// Arranges the living nodes in an overlay ring, with two neighbours on each side. Frozen nodes
+    /// are only updated when they resume, so some links are temporarily one-sided.
     pub fn link_all(&mut self) -> Result<()> {
         let Some(interval_ms) = self.plan.overlay_ms else { return Ok(()) };
         let ring: Vec<NodeId> = self.living().into_iter().filter(|id| !self.node(*id).leaves).collect();
@@ -88,7 +92,7 @@ impl Cluster<'_> {
         nodes.get(at).copied()
     }
 
-    /// Does one thing to one node.
+    /// Performs one random platform action and schedules the next.
     pub fn platform_acts(&mut self) -> Result<()> {
         let pause_ms = self.pause(self.plan.platform_ms);
         self.schedule(pause_ms, Event::Platform);
@@ -130,12 +134,12 @@ impl Cluster<'_> {
         self.link_all()
     }
 
-    /// Ticks a node at a time that it did not ask for; what is not due must not happen.
+    /// Ticks a node at an unrequested time, and checks that it sends nothing before it is due.
     fn tick_early(&mut self, id: NodeId) -> Result<()> {
         let (due, now) = (self.node(id).tick_at, self.node(id).clock(self.now));
         let effects = self.tick(id)?;
         ensure!(
-            // By a clock that went back since, other things may be due.
+            // After a backward clock jump, other timers may be due.
             effects.frames.is_empty() || due.is_some_and(|due| due <= now) || self.plan.jumps,
             "node {} was ticked at {now:?}, before {due:?}, and sent {:?}",
             id.0,
@@ -144,7 +148,7 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// An awake period is over: it is prolonged, or the node is suspended and frozen.
+    /// Handles the end of an awake period: either extends it, or suspends and freezes the node.
     pub fn end_period(&mut self, id: NodeId, period: u64) -> Result<()> {
         if self.node(id).phase != Phase::Awake || self.node(id).period != period {
             return Ok(());
@@ -163,7 +167,8 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// The last frames of a node that was suspended, or left, are out.
+    /// Freezes a suspended node, or terminates a leaving one, after it had time to publish its last
+    /// frames.
     pub fn freeze_suspended(&mut self, id: NodeId, period: u64) {
         if self.node(id).phase == Phase::Ending && self.node(id).period == period {
             if self.node(id).leaves {
@@ -176,7 +181,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// Freezes a node where it stands, and plans its thaw.
+    /// Freezes a node without notice, and schedules it to resume after a random time.
     pub fn stop(&mut self, id: NodeId) {
         if self.node(id).phase == Phase::Frozen {
             return;
@@ -194,21 +199,21 @@ impl Cluster<'_> {
         self.schedule(after_ms.max(1), Event::Thaw(id, period));
     }
 
-    /// Freezes a node where it stands, until it is thawed, and lets the broker notice it at once.
+    /// Freezes a node without notice until `thaw` is called, and closes its broker connection.
     pub fn freeze(&mut self, id: NodeId) {
         self.stall(id);
         self.detach(id);
     }
 
-    /// Freezes a node where it stands, until it is thawed. The broker has not missed its heartbeats yet, and goes on to give it what
-    /// it consumes.
+    /// Freezes a node without notice until `thaw` is called. The connection has not timed out yet,
+    /// so the broker keeps delivering messages to it.
     pub fn stall(&mut self, id: NodeId) {
         let node = &mut self.nodes[id.0];
         node.phase = Phase::Frozen;
         node.period += 1;
     }
 
-    /// A frozen node goes on: with a new invocation, or in the midst of what it did.
+    /// Resumes a frozen node, either with a new invocation or in the middle of the interrupted one.
     pub fn thaw(&mut self, id: NodeId) -> Result<()> {
         self.tell(|| format!("{} is thawed", self.node(id).name));
         self.attach(id);
@@ -233,7 +238,8 @@ impl Cluster<'_> {
         self.report_late(id)
     }
 
-    /// The host of a thawed node finds out what became of its publishes: from a connection that still lives, or not.
+    /// Reports publish outcomes to a resumed node. If its connection survived the freeze, the node
+    /// gets the real outcomes. Otherwise all outstanding publishes fail.
     fn report_late(&mut self, id: NodeId) -> Result<()> {
         let late = std::mem::take(&mut self.nodes[id.0].late);
         if self.happens(500) {
@@ -248,7 +254,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// Kills a node.
+    /// Terminates a node immediately, discarding its unpublished frames.
     pub fn kill(&mut self, id: NodeId) {
         self.tell(|| format!("{} is killed", self.node(id).name));
         let node = &mut self.nodes[id.0];
@@ -257,7 +263,8 @@ impl Cluster<'_> {
         self.detach(id);
     }
 
-    /// Kills all nodes. What was confirmed is in the log, or still in the queue `combiner`.
+    /// Kills all nodes, and checks that the confirmed writes are in the broker log or the
+    /// `combiner` queue.
     pub fn fall(&mut self) -> Result<()> {
         let dying = self.living();
         dying.iter().for_each(|id| self.kill(*id));
@@ -265,13 +272,14 @@ impl Cluster<'_> {
         let mut kept = View::default();
         for body in self.logged(self.broker.log.span()).chain(self.mail_of_combiner()) {
             let frame = Frame::decode(body, &self.plan.config.cluster);
-            let frame = frame.map_err(|refused| anyhow::anyhow!("a logged frame is {refused:?}"))?;
+            let frame = frame.map_err(|refused| anyhow::anyhow!("invalid frame in the log: {refused:?}"))?;
             witness.said(body, &frame.body).into_iter().for_each(|chunk| kept.join(&witness.model, chunk));
         }
         let writes = &witness.history.writes;
         let missing = writes.iter().filter(|write| write.confirmed && !write.is_known_to(&kept));
         let missing: Vec<_> = missing.collect();
-        // What died earlier with all who had it is in no snapshot, so it may have been trimmed away.
+        // A write whose only holders died earlier is in no snapshot, so trimming the log may have
+        // lost it.
         let is_common = |write: &Write| dying.iter().all(|id| write.is_known_to(witness.view(id.0)));
         let due = missing.iter().find(|write| !self.broker.log.is_trimmed() || is_common(write));
         ensure!(due.is_none(), "all are dead, and neither the log nor the queue `combiner` has {due:?}");

@@ -1,4 +1,4 @@
-//! Runs of whole seeds, and what is reported of one that fails.
+//! Runs whole seeds, in parallel, and collects their results and failures.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
@@ -12,16 +12,16 @@ use super::plan::Plan;
 use super::trace::Trace;
 use crate::life::Maker;
 
-/// What a run left.
+/// The result of a successful run of one seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// What happened, as a number.
+    /// The hash of all calls in the run.
     pub trace: Trace,
-    /// What it came to.
+    /// The statistics of the run.
     pub verdict: Verdict,
 }
 
-/// Runs a seed. `is_watched` needs replicas that can be looked into.
+/// Runs one seed. `use_oracle` checks every call, and requires replicas whose store is accessible.
 pub fn run(seed: u64, maker: &dyn Maker, is_watched: bool) -> Result<Outcome> {
     let mut cluster = Cluster::new(seed, Plan::draw(seed), maker);
     if !is_watched {
@@ -34,7 +34,8 @@ pub fn run(seed: u64, maker: &dyn Maker, is_watched: bool) -> Result<Outcome> {
     Ok(Outcome { trace: cluster.trace, verdict })
 }
 
-/// Runs a seed twice: it must hold, and be the same both times. A panic is an error.
+/// Runs a seed twice and checks that both runs pass with identical results. Converts a panic to an
+/// error.
 pub fn run_twice(seed: u64, maker: &dyn Maker) -> Result<Outcome> {
     let once = || {
         catch_unwind(AssertUnwindSafe(|| run(seed, maker, true))).unwrap_or_else(|panic| {
@@ -49,10 +50,10 @@ pub fn run_twice(seed: u64, maker: &dyn Maker) -> Result<Outcome> {
     Ok(first)
 }
 
-/// Something for each of several seeds.
+/// A list of values, each paired with its seed.
 pub type BySeed<T> = Vec<(u64, T)>;
 
-/// Runs many seeds on all processors; gives the outcomes and the failures, by seed.
+/// Runs the seeds on all CPU cores. Returns the results and the failure messages, sorted by seed.
 pub fn run_all(seeds: std::ops::Range<u64>, maker: &dyn Maker) -> (BySeed<Outcome>, BySeed<String>) {
     let next = AtomicU64::new(seeds.start);
     let (outcomes, failures) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));

@@ -1,5 +1,5 @@
-//! What a combiner gathered and sent on, as the witness knows it from the outside: which messages a frame is made of is not
-//! told, but it must be made of some of them from the first on, in their order, and of nothing else.
+//! The oracle's model of a combiner. A combined frame does not list the shares that it merges, so
+//! the model checks that it equals the join of some prefix of the pending shares.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,19 +10,21 @@ use dayfly_core::effect::{Frame, FrameId};
 
 use super::witness::spoken;
 
-/// What one combiner gathered and sent.
+/// The shares that one combiner has received, and the frames that it has sent.
 #[derive(Clone, Debug, Default)]
 pub struct Shares {
-    /// What shares speak of that may not have been sent on, in their order, with the dots that are live in them.
+    /// The shares that may not have been forwarded yet, in arrival order. Each is its causal
+    /// context and its live dots.
     gathered: VecDeque<(BTreeSet<Dot>, BTreeSet<Dot>)>,
-    /// How many of them may have been sent: frames can often be made in more than one way.
+    /// The possible counts of shares in `gathered` that were already forwarded. A frame often
+    /// matches more than one prefix.
     sent: BTreeSet<usize>,
-    /// Frames that are not confirmed: their bodies, and what they speak of.
+    /// The body and causal context of each unconfirmed combined frame.
     unsettled: BTreeMap<FrameId, (Vec<u8>, BTreeSet<Dot>)>,
 }
 
 impl Shares {
-    /// A share was taken in.
+    /// Records a share that the combiner received.
     pub fn add(&mut self, share: &Chunk) {
         if self.sent.is_empty() {
             self.sent.insert(0);
@@ -30,13 +32,15 @@ impl Shares {
         self.gathered.push_back((spoken(share), live(share)));
     }
 
-    /// A frame was sent, with these own writes in it: besides them it must speak of shares that were gathered.
+    /// Records a combined frame, whose causal context is `all`. `own` holds the dots of the
+    /// combiner's own writes in the frame.
     ///
     /// # Errors
-    /// It does not.
+    /// Fails if the rest of the frame is not the join of a prefix of the pending shares.
     pub fn sent(&mut self, frame: &Frame, chunk: &Chunk, own: &BTreeSet<Dot>, all: &BTreeSet<Dot>) -> Result<()> {
         let (mut ends, mut is_live_wrong) = (BTreeSet::new(), false);
-        // Shares may be the same, and so may what is made of them: then nobody can tell whether a frame is sent again.
+        // Identical shares produce identical frames, so this frame may be either a retransmission
+        // or new.
         if self.unsettled.values().any(|(body, _)| *body == frame.body) {
             ends.extend(&self.sent);
         }
@@ -61,24 +65,24 @@ impl Shares {
                 }
             }
         }
-        ensure!(!ends.is_empty() || !is_live_wrong, "it does not tell as the shares did what is live and what is not");
+        ensure!(!ends.is_empty() || !is_live_wrong, "the frame's live dots differ from those of its shares");
         if ends.is_empty() {
-            bail!("it speaks of {all:?}; gathered, from {:?} on, were {:?}", self.sent, self.gathered);
+            bail!("the frame covers {all:?}, but the shares from {:?} on are {:?}", self.sent, self.gathered);
         }
-        let first = *ends.first().expect("there is one");
+        let first = *ends.first().expect("`ends` is not empty");
         self.gathered.drain(..first);
         self.sent = ends.into_iter().map(|end| end - first).collect();
         self.unsettled.insert(frame.id, (frame.body.clone(), all.clone()));
         Ok(())
     }
 
-    /// A frame was confirmed: gives what it told everyone.
+    /// Marks a frame as confirmed and returns the dots that it broadcast.
     pub fn confirmed(&mut self, frame: FrameId) -> BTreeSet<Dot> {
         self.unsettled.remove(&frame).map(|(_, dots)| dots).unwrap_or_default()
     }
 }
 
-/// The dots that are live in a chunk.
+/// Returns the dots of the live entries in a chunk.
 fn live(chunk: &Chunk) -> BTreeSet<Dot> {
     let parts = chunk.parts.iter();
     let entries = parts.flat_map(|part| part.entries.iter().map(|entry| (part.writer, entry.seq)));

@@ -1,4 +1,4 @@
-//! States of many entries, made at once: what a replica would be handed from a checkpoint.
+//! Builds large replica states directly as checkpoint chunks, for bootstrap and repair tests.
 
 use std::collections::BTreeSet;
 
@@ -15,44 +15,46 @@ use crate::node::NodeId;
 use crate::plan::Plan;
 use crate::tap::Repairs;
 
-/// The bytes of an element, as JSON.
+/// Size of each element's JSON text, in bytes.
 pub const ELEMENT_BYTES: usize = 16;
-/// The name of the set that holds the elements.
+/// The key of the set that holds the elements.
 pub const NAME: &str = "stock";
-/// How long the replicas are awake that are compared.
+/// The awake period of the two replicas in `reconcile`, long enough to outlast the run.
 const LEASE_MS: u64 = 3_000_000;
-/// How many dots a chunk speaks of.
+/// Maximum number of dots per chunk.
 const CHUNK_DOTS: u64 = 4096;
 
-/// An `orset` of so many elements by so many writers, each of which wrote its share in a row.
+/// Describes a large `orset` in which each writer has added a consecutive range of elements.
 #[derive(Clone, Copy, Debug)]
 pub struct Stock {
-    /// How many writers.
+    /// Number of writers.
     pub writers: u64,
-    /// How many elements each added.
+    /// Number of elements added by each writer.
     pub each: u64,
 }
 
 impl Stock {
-    /// How many elements.
+    /// Returns the total number of elements.
     pub fn len(self) -> u64 {
         self.writers * self.each
     }
 
-    /// Whether there is none.
+    /// Returns whether the set has no elements.
     pub fn is_empty(self) -> bool {
         self.len() == 0
     }
 
-    /// So many elements, evenly scattered, the `nth` such selection: selections of different `nth` share none.
+    /// Returns `count` evenly spread element indexes. Selections with the same `count` and
+    /// different `nth` are disjoint.
     pub fn scattered(self, count: u64, nth: u64) -> BTreeSet<u64> {
         let step = self.len() / count;
-        assert!(nth < step, "there are not so many elements");
-        // Not in step with the writers, so that the places within them differ.
+        assert!(nth < step, "the set has too few elements");
+        // Vary the offset, so that the selected positions differ from writer to writer.
         (0..count).map(|at| at * step + (nth + at * 7) % step).collect()
     }
 
-    /// The chunks of a state that has not seen the elements in `unseen`, and knows that those in `removed` are no more.
+    /// Encodes the set as chunks. Elements in `unseen` are missing from the causal context, and
+    /// elements in `removed` are seen but no longer live.
     pub fn chunks(self, unseen: &BTreeSet<u64>, removed: &BTreeSet<u64>) -> Vec<Vec<u8>> {
         let mut chunks = Vec::new();
         for writer in 0..self.writers {
@@ -78,8 +80,8 @@ impl Stock {
 }
 
 impl Cluster<'_> {
-    /// Starts a replica that founds the cluster with a stock, and does not wake it. It is not watched: the model is not made for so
-    /// many entries.
+    /// Starts a founding replica preloaded with `set`, without waking it. Disables the oracle,
+    /// which does not scale to this many entries.
     pub fn start_stocked(
         &mut self,
         name: &str,
@@ -95,20 +97,21 @@ impl Cluster<'_> {
     }
 }
 
-/// In which way two replicas differ.
+/// The way in which the states of two replicas differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// One has not seen what the other has.
+    /// One replica has missed some additions.
     Missed,
-    /// One has removed what is live at the other.
+    /// One replica has removed entries that are still live at the other.
     Removed,
-    /// Each has not seen what the other has, half and half.
+    /// Each replica has missed half of the differing additions.
     Both,
 }
 
-/// Lets two replicas with this stock that differ in so many scattered entries come to agree. Gives what that took.
+/// Runs repair between two replicas whose copies of `set` differ in `differences` scattered
+/// entries. Returns the repair traffic.
 pub fn reconcile(stock: Stock, kind: Kind, differences: u64) -> Result<Repairs> {
-    // As by default: a replica that holds folding back says so in each frame.
+    // Keep folding enabled, as by default. Disabling it would add a flag to every frame.
     let mut cluster = Cluster::new(1, Plan { folds: true, ..Plan::calm() }, &CoreMaker);
     let none = BTreeSet::new();
     let half = differences / 2;
@@ -135,7 +138,7 @@ pub fn reconcile(stock: Stock, kind: Kind, differences: u64) -> Result<Repairs> 
     Ok(repairs)
 }
 
-/// The `nth` writer: as far apart as random ones.
+/// Returns the id of the `nth` writer. The ids are spread out like random ones.
 fn writer_id(nth: u64) -> WriterId {
     let low = (nth + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     WriterId(u128::from(nth + 1) << 96 | u128::from(low.rotate_left(32)) << 32 | u128::from(low))

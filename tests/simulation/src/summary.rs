@@ -1,9 +1,9 @@
-//! What a told run says of a frame.
+//! Formats frames for the simulation's verbose log and failure messages.
 
 use dayfly_core::chunk::{Chunk, ChunkPart};
 use dayfly_core::frame::{Body, Combined, Want};
 
-/// A frame in a few words.
+/// Returns a one-line description of an encoded frame.
 pub fn summary(body: &[u8], cluster: &str) -> String {
     let Ok(frame) = dayfly_core::frame::Frame::decode(body, cluster) else { return "a broken frame".to_owned() };
     let chunk = |chunk: &Chunk| {
@@ -15,7 +15,7 @@ pub fn summary(body: &[u8], cluster: &str) -> String {
         chunk.parts.iter().map(part).collect::<Vec<_>>().join(", ")
     };
     let what = match &frame.body {
-        Body::Beat => "beat".to_owned(),
+        Body::Beat => "heartbeat".to_owned(),
         Body::Wake => "wake".to_owned(),
         Body::Delta(delta) => format!("delta ({})", chunk(delta)),
         Body::Ask(ask) => {
@@ -24,13 +24,13 @@ pub fn summary(body: &[u8], cluster: &str) -> String {
                 Want::Sketched { gaps, .. } => format!("sketched, {} writers with gaps", gaps.writer_count()),
                 Want::Described { .. } => "described".to_owned(),
                 Want::Missed(_) => "missed".to_owned(),
-                Want::Near { .. } => "sketched briefly".to_owned(),
+                Want::Near { .. } => "fast-path sketch".to_owned(),
             };
-            format!("ask {:x} {want}", ask.session & 0xffff)
+            format!("request {:x} {want}", ask.session & 0xffff)
         }
         Body::Answer(answer) => {
             let (session, last, undecoded) = (answer.session & 0xffff, answer.last, answer.undecoded);
-            format!("answer {session:x} last {last} undecoded {undecoded} ({})", chunk(&answer.chunk))
+            format!("response {session:x} last {last} undecoded {undecoded} ({})", chunk(&answer.chunk))
         }
         Body::Members(members) => format!("{} members", members.iter().count()),
         Body::Share(share) => format!("share ({})", chunk(share)),
@@ -43,7 +43,7 @@ pub fn summary(body: &[u8], cluster: &str) -> String {
         Body::Probe(_) => "probe".to_owned(),
         Body::Handover(handover) => format!("handover after {:?}", handover.last),
         Body::SnapshotDue => "snapshot due".to_owned(),
-        Body::Near(near) => format!("brief answer to {}: {:?}", near.session, near.said),
+        Body::Near(near) => format!("fast-path response to {}: {:?}", near.session, near.said),
         Body::Link(link) => {
             let parts = link.chunk.parts.iter().map(|(name, context, entries)| {
                 let live: Vec<u64> = entries.iter().map(|entry| entry.seq).collect();

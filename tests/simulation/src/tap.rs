@@ -1,4 +1,4 @@
-//! Counts of what was published.
+//! Captures published frames and computes traffic statistics from them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,22 +9,22 @@ use dayfly_core::frame::{Body, Frame, Said};
 use super::cluster::{Cluster, Published};
 use super::node::NodeId;
 
-/// Frames of repair, and their bytes.
+/// Frame and byte counts of repair traffic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Repairs {
-    /// Requests.
+    /// Number of repair requests.
     pub asks: u64,
-    /// Their bytes.
+    /// Total size of the repair requests, in bytes.
     pub ask_bytes: u64,
-    /// Pieces of answers.
+    /// Number of response frames. One response may span several frames.
     pub answers: u64,
-    /// Their bytes.
+    /// Total size of the response frames, in bytes.
     pub answer_bytes: u64,
-    /// Entries in them.
+    /// Number of entries in the responses.
     pub entries: u64,
-    /// The bytes of what these entries hold.
+    /// Total payload size of the entries in the responses, in bytes.
     pub entry_bytes: u64,
-    /// Round trips: how often in a row somebody asked, at most. What is asked at the same time is one.
+    /// Highest number of sequential round trips by one node. Simultaneous requests count as one.
     pub rounds: u64,
 }
 
@@ -36,27 +36,27 @@ impl Repairs {
         }
     }
 
-    /// The bytes that were spent beyond the entries themselves.
+    /// Returns the protocol overhead: all repair bytes except the entries' payloads.
     pub fn beyond(self) -> u64 {
         self.ask_bytes + self.answer_bytes - self.entry_bytes
     }
 }
 
 impl Cluster<'_> {
-    /// Begins to keep what is published, anew.
+    /// Starts capturing published frames, discarding any earlier capture.
     pub fn tap(&mut self) {
         self.published = Some(Vec::new());
     }
 
-    /// The frames that were published since [`Self::tap`], decoded.
+    /// Returns the frames published since [`Self::tap`], each with its decoded form.
     pub fn tapped(&self) -> Vec<(&Published, Frame)> {
         let published = self.published.iter().flatten();
         let decoded = |frame: &Published| Frame::decode(&frame.body, &self.plan.config.cluster).expect("frames decode");
         published.map(|frame| (frame, decoded(frame))).collect()
     }
 
-    /// How many frames were published since [`Self::tap`] that have nothing to do with a snapshot (asking for one, its pieces,
-    /// and from then on the news that it is written) and are no mere sign of life in an overlay.
+    /// Counts the frames published since [`Self::tap`], except overlay heartbeats and snapshot
+    /// traffic (the request, the snapshot itself and the announcements that follow it).
     pub fn tapped_but_snapshots(&self) -> usize {
         let mut is_written = false;
         let is_other = |(published, frame): &(&Published, Frame)| {
@@ -67,9 +67,10 @@ impl Cluster<'_> {
                 Body::Share(chunk) => !(is_written && chunk.is_empty()),
                 Body::Combined(combined) => !is_written || combined.has_writes(),
                 Body::Delta(_) => published.route != Route::Log,
-                // Who is in an overlay says now and then that it lives.
+                // Overlay members send empty frames as heartbeats.
                 Body::Link(link) => !link.chunk.is_empty(),
-                // If one comes late, its tree grows anew, and whoever is new in a place is told of the members.
+                // A late heartbeat makes the overlay rebuild its tree, and re-attached nodes are
+                // sent the member list.
                 Body::Members(_) => self.plan.overlay_ms.is_none(),
                 Body::Wake
                 | Body::Ask(_)
@@ -84,7 +85,8 @@ impl Cluster<'_> {
         self.tapped().into_iter().filter(is_other).count()
     }
 
-    /// Counts the frames of repair that were published since [`Self::tap`]; all, or those of one node's sessions.
+    /// Measures the repair traffic since [`Self::tap`]. With `of`, counts only the repair sessions
+    /// that this node started.
     pub fn repairs(&self, of: Option<NodeId>) -> Repairs {
         let mut count = Repairs::default();
         let mut sessions = BTreeSet::new();

@@ -1,34 +1,34 @@
-//! The trace of a run as one number: two runs are the same exactly if their traces are.
+//! Hashes everything that happens in a run, so that two runs can be compared for determinism.
 
 use dayfly_core::effect::{Effects, Frame, Route};
 use dayfly_core::http::Response;
 
-/// The hash of all calls and what they answered, in order.
+/// A running hash of all calls and their results, with traffic counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Trace {
     hash: u64,
-    /// How many calls.
+    /// Number of calls into replicas.
     pub calls: u64,
-    /// How many frames were handed to the broker.
+    /// Number of frames that replicas emitted.
     pub frames: u64,
-    /// The bytes of their bodies.
+    /// Total size of the emitted frames, in bytes.
     pub bytes: u64,
 }
 
 impl Trace {
-    /// The number that stands for the run so far.
+    /// Returns the hash of the run so far.
     pub fn hash(self) -> u64 {
         self.hash
     }
 
-    /// Takes in a number.
+    /// Mixes a number into the hash.
     pub fn number(&mut self, number: u64) {
         let mut bits = (self.hash ^ number).wrapping_mul(0xff51_afd7_ed55_8ccd);
         bits ^= bits >> 32;
         self.hash = bits.wrapping_mul(0xc4ce_b9fe_1a85_ec53).rotate_left(29);
     }
 
-    /// Takes in bytes, and how many there are.
+    /// Mixes a byte string and its length into the hash.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.number(bytes.len() as u64);
         let (words, rest) = bytes.as_chunks::<8>();
@@ -36,7 +36,7 @@ impl Trace {
         rest.iter().for_each(|byte| self.number(u64::from(*byte)));
     }
 
-    /// Begins a call of a node.
+    /// Records the start of a call on a node.
     pub fn call(&mut self, node: usize, name: &str, now_ms: u64) {
         self.calls += 1;
         self.number(node as u64);
@@ -44,7 +44,7 @@ impl Trace {
         self.number(now_ms);
     }
 
-    /// Takes in what a call asked of its host.
+    /// Mixes the effects of a call into the hash.
     pub fn effects(&mut self, effects: &Effects) {
         effects.frames.iter().for_each(|frame| self.frame(frame));
         self.number(effects.next_tick.map_or(u64::MAX, |at| at.0));
@@ -69,7 +69,7 @@ impl Trace {
         self.bytes(&frame.body);
     }
 
-    /// Takes in an answer to a request.
+    /// Mixes an HTTP response and its effects into the hash.
     pub fn response(&mut self, response: &Response) {
         self.number(u64::from(response.status));
         for (name, value) in &response.headers {

@@ -1,5 +1,5 @@
-//! What operations do, in plain words: which observed entries an operation drops and which it puts, as
-//! `docs/reference/http-api.md` have it. It is written from that text and shares nothing with the core but the names of cells.
+//! Reference semantics of write operations: which observed entries each operation removes, and
+//! which it adds. This follows `docs/reference/http-api.md` and shares no logic with the core.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -13,37 +13,37 @@ use serde_json::{Map, Value, json};
 use super::model::{Fact, View};
 use super::value;
 
-/// What a client asks of one key, or of one field of a map.
+/// The change that a client requests on one key or field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Deed {
-    /// Counters: by how much; negative is a decrement.
+    /// Adds this amount to a counter. A negative amount is a decrement.
     Count(i64),
-    /// Sets: elements as JSON texts.
+    /// Adds elements, as JSON texts, to a set.
     Add(Vec<String>),
-    /// Sets: elements as JSON texts.
+    /// Removes elements, as JSON texts, from a set.
     Remove(Vec<String>),
-    /// Registers: a value as JSON text.
+    /// Sets a register to this JSON text.
     Set(String),
-    /// Flags.
+    /// Enables or disables a flag.
     Flag(bool),
-    /// Maps: fields, ascending by name.
+    /// Updates fields of a map. The fields are sorted by name.
     Update(Vec<(String, DataType, Deed)>),
-    /// Maps.
+    /// Removes fields from a map.
     RemoveFields(Vec<String>),
-    /// Pairs: `fst` or `snd`.
+    /// Updates the `fst` or `snd` half of a pair.
     Half(&'static str, DataType, Box<Deed>),
-    /// Any key.
+    /// Deletes a key of any type.
     Delete,
 }
 
-/// A deed and the key that it is for.
+/// An action and the key that it applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
     /// The key's name.
     pub name: String,
     /// The key's type.
     pub data_type: DataType,
-    /// What to do.
+    /// The change to apply to the key.
     pub deed: Deed,
 }
 
@@ -52,7 +52,7 @@ fn parsed(texts: &[String]) -> Value {
 }
 
 impl Deed {
-    /// The members of the request's body that say it.
+    /// Returns the JSON request body for this action.
     pub fn to_json(&self) -> Map<String, Value> {
         let body = match self {
             Self::Count(by) if *by < 0 => json!({ "decrement": by.unsigned_abs() }),
@@ -76,14 +76,14 @@ impl Deed {
         }
     }
 
-    /// The same with the type, as it stands for a field.
+    /// Returns the JSON for this action with a `type` member, as required for a nested field.
     fn typed(&self, data_type: DataType) -> Value {
         let mut body = self.to_json();
         body.insert("type".into(), data_type.name().into());
         Value::Object(body)
     }
 
-    /// Whether it takes away more than it replaces, so that what was counted may be gone.
+    /// Returns whether the action deletes a key or field, which may discard counter increments.
     pub fn deletes(&self) -> bool {
         match self {
             Self::Delete | Self::RemoveFields(_) => true,
@@ -94,32 +94,34 @@ impl Deed {
     }
 }
 
-/// The clock of a value that was replaced before anybody could look at it.
+/// Placeholder timestamp for a register value that was overwritten before the oracle could read its
+/// real timestamp.
 pub const UNKNOWN_STAMP: u64 = 0;
 
-/// What an entry holds.
+/// The decoded payload of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Content {
-    /// A writer's total in a counter.
+    /// One writer's running total in a counter.
     Total(i128),
-    /// A total that was deleted, to be subtracted from later ones: the type of its counter, its dot and its amount.
+    /// A deleted total, to be subtracted from its writer's later totals. Holds the counter's type,
+    /// and the dot and amount of the deleted total.
     Baseline(DataType, Dot, i128),
-    /// A set's element.
+    /// An element of a `gset` or `orset`.
     Element(String),
-    /// What an `rwset` or a `twopset` says of an element: whether it was added.
+    /// An addition (`true`) or removal (`false`) of an element in an `rwset` or `twopset`.
     Stated(bool, String),
-    /// The value of an `lwwregister` with its clock.
+    /// The timestamp and value of an `lwwregister` or `ivar`.
     Stamped(u64, String),
     /// The value of an `mvregister`.
     Value(String),
-    /// A flag's token.
+    /// An enable (`true`) or disable (`false`) of a flag.
     Flag(bool),
-    /// The number of a max- or minregister.
+    /// The number in a `maxregister` or `minregister`, as JSON text.
     Number(String),
 }
 
 impl Content {
-    /// What the bytes of an entry mean; `None` if they are of no form.
+    /// Decodes an entry's payload. Returns `None` if it is malformed or its type is not modelled.
     pub fn of_payload(leaf: DataType, payload: &[u8]) -> Option<Self> {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok();
         match leaf {
@@ -155,7 +157,7 @@ impl Content {
         }
     }
 
-    /// Whether an entry that holds `other` can be this one.
+    /// Returns whether `other` equals this content, treating `UNKNOWN_STAMP` as a wildcard.
     pub fn fits(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Stamped(UNKNOWN_STAMP, value), Self::Stamped(_, other)) => value == other,
@@ -163,7 +165,7 @@ impl Content {
         }
     }
 
-    /// The element that it speaks of, in a set.
+    /// Returns the set element that this entry adds or removes, or `None` for other types.
     pub fn element(&self) -> Option<&str> {
         match self {
             Self::Element(element) | Self::Stated(_, element) => Some(element),
@@ -177,44 +179,46 @@ impl Content {
     }
 }
 
-/// A counter would leave its bounds, or a register has another value that stays.
+/// The model rejects an operation because a counter would overflow or an `ivar` already has a
+/// different value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refused;
 
-/// What a request does: all of it or nothing.
+/// Computes the entries that one atomic request adds and removes, without changing the state.
 #[derive(Clone, Debug)]
 pub struct Draft<'v> {
     view: &'v View,
     writer: WriterId,
     next: u64,
     stamp: u64,
-    /// The counters in which writers have had a total.
+    /// The pairs of writer and counter cell for which a total was stored before.
     counted: Option<&'v BTreeSet<(WriterId, Cell)>>,
     markers: Option<&'v BTreeSet<Dot>>,
-    /// What it put, also what it dropped again.
+    /// The entries that the request added, including any that it removed again.
     pub puts: BTreeMap<Dot, Rc<Fact>>,
-    /// What it dropped.
+    /// The dots that the request removed.
     pub drops: BTreeSet<Dot>,
 }
 
 impl<'v> Draft<'v> {
-    /// A request answered by one that has seen `view`, whose writer's next dot is `next`, at this time of its clock.
+    /// Begins a request on the state `view`. `next` is the writer's next sequence number, and
+    /// `stamp` the timestamp for register writes.
     pub fn new(view: &'v View, writer: WriterId, next: u64, stamp: u64) -> Self {
         Self { view, writer, next, stamp, counted: None, markers: None, puts: BTreeMap::new(), drops: BTreeSet::new() }
     }
 
-    /// A writer that has had a total in one of these counters marks its restart if it has none now,
-    /// or only one of these markers.
+    /// Enables restart markers. A writer that had a total in a counter (`counted`), but now has
+    /// none or only one of the `markers`, writes a marker before its new total.
     pub fn having_counted(self, counted: &'v BTreeSet<(WriterId, Cell)>, markers: &'v BTreeSet<Dot>) -> Self {
         Self { counted: Some(counted), markers: Some(markers), ..self }
     }
 
-    /// The first dot that the request did not use.
+    /// Returns the first sequence number that the request has not used.
     pub fn next(&self) -> u64 {
         self.next
     }
 
-    /// Does an operation.
+    /// Applies one operation of the request.
     pub fn perform(&mut self, operation: &Operation) -> Result<(), Refused> {
         let Operation { name, data_type, deed } = operation;
         match deed {
@@ -316,7 +320,7 @@ impl<'v> Draft<'v> {
                     self.put(cell, Content::Number(value.clone()));
                 }
             }
-            (leaf, deed) => panic!("no client asks a {} for {deed:?}", leaf.name()),
+            (leaf, deed) => panic!("a {} does not support {deed:?}", leaf.name()),
         }
         Ok(())
     }
@@ -348,7 +352,7 @@ impl<'v> Draft<'v> {
         Ok(())
     }
 
-    /// The live entries of a cell, as the request sees them by now.
+    /// Returns the live entries of a cell, including the request's changes so far.
     fn live(&self, cell: &Cell) -> Vec<(Dot, Content)> {
         let new = self.puts.iter().filter(|(_, fact)| fact.cell == *cell);
         let new = new.map(|(dot, fact)| (*dot, fact.content.clone()));
@@ -362,7 +366,8 @@ impl<'v> Draft<'v> {
         cells.into_iter().cloned().collect()
     }
 
-    /// A baseline stays while dots of its writer are missing, since one may be its total.
+    /// Removes the entries of a cell. A baseline is kept while dots of its writer are missing,
+    /// since one of them may be a total that it must be subtracted from.
     fn delete(&mut self, cell: &Cell) {
         let view = self.view;
         self.drop_where(cell, |_, content| match *content {
@@ -385,7 +390,7 @@ impl<'v> Draft<'v> {
         self.puts.insert(dot, Rc::new(Fact { cell: cell.clone(), content }));
     }
 
-    /// Ends the request: if it only dropped, it takes a dot all the same.
+    /// Finishes the request. A request that only removed entries still consumes one dot.
     pub fn end(&mut self) {
         if self.puts.is_empty() && !self.drops.is_empty() {
             self.next += 1;

@@ -1,4 +1,4 @@
-//! What a key reads as, in plain words, from the live entries of its cells.
+//! Reference semantics of reads: computes a key's JSON value from the live entries of its cells.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use super::types::Content;
 /// Live entries by cell.
 pub type Cells = BTreeMap<Cell, Vec<(Dot, Content)>>;
 
-/// The value of a key that has these cells; `None` if it has no entry.
+/// Returns the value of the key that consists of `cells`, or `None` if it has no entries.
 pub fn of_key(data_type: DataType, cells: &Cells) -> Option<Value> {
     let less_deleted = |(cell, entries): (&Cell, &Vec<(Dot, Content)>)| {
         let mut entries = entries.clone();
@@ -28,7 +28,7 @@ pub fn of_key(data_type: DataType, cells: &Cells) -> Option<Value> {
     }
 }
 
-/// What a write's answer shows of a key that has no entry.
+/// Returns the value that a write response reports for a key without entries.
 pub fn of_nothing(data_type: DataType) -> Value {
     match data_type {
         DataType::GSet | DataType::OrSet | DataType::RwSet | DataType::TwoPSet | DataType::MvRegister => {
@@ -53,7 +53,7 @@ pub fn of_nothing(data_type: DataType) -> Value {
     }
 }
 
-/// The leaves under one field, with what each holds.
+/// The cells under one map field, each with its live entries.
 type Leaves<'a> = Vec<(&'a Cell, &'a Vec<(Dot, Content)>)>;
 
 fn of_map<'c>(depth: usize, cells: impl Iterator<Item = (&'c Cell, &'c Vec<(Dot, Content)>)>) -> Option<Value> {
@@ -119,12 +119,12 @@ fn of_cell(leaf: DataType, entries: &[(Dot, Content)]) -> Value {
         | DataType::Repeat
         | DataType::Fold
         | DataType::Catalog => {
-            unreachable!("it has no value of its own")
+            unreachable!("a cell of this type has no value")
         }
     }
 }
 
-/// What a counter's entries say together: of each writer the newest, since that holds all that it counted.
+/// Sums a counter's entries. Only each writer's newest entry counts, since it is a running total.
 pub fn sum(entries: &[(Dot, Content)]) -> i128 {
     let total = |(dot, content): &(Dot, Content)| match content {
         Content::Total(total) => (dot.writer, (dot.seq, *total)),
@@ -138,7 +138,8 @@ pub fn sum(entries: &[(Dot, Content)]) -> i128 {
     newest.into_values().map(|(_, total)| total).sum()
 }
 
-/// What the baselines of a counter take from its sum: of each writer the latest one whose total it has continued without a restart.
+/// Returns the amount that baselines (deleted totals) subtract from a counter. For each writer,
+/// this is the latest baseline whose total the writer has continued without a restart.
 pub fn deleted(leaf: DataType, totals: &[(Dot, Content)], baselines: &[(Dot, Content)]) -> i128 {
     let mut latest = BTreeMap::new();
     for baseline in baselines.iter().map(|(_, content)| content).collect::<BTreeSet<_>>() {
@@ -160,7 +161,8 @@ fn number(sum: i128) -> Value {
     match (u64::try_from(sum), i64::try_from(sum)) {
         (Ok(sum), _) => sum.into(),
         (_, Ok(sum)) => sum.into(),
-        // Concurrent increments can add up to more than either was allowed to: shown as what it is.
+        // Concurrent increments can add up to more than 64 bits. The sum is reported without
+        // clamping.
         _ => parse(&sum.to_string()),
     }
 }

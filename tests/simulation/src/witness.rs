@@ -1,4 +1,5 @@
-//! Watches every call: tells the model what happened, and asks whether the replica and its frames agree with it.
+//! The oracle observes every call, updates the reference model, and checks the replica's store,
+//! responses and frames against it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -20,123 +21,131 @@ use super::shares::Shares;
 use super::types::{Content, Draft, Operation, UNKNOWN_STAMP};
 use super::value;
 
-/// What the witness knows of one node.
+/// The oracle's model of one node.
 #[derive(Clone, Debug, Default)]
 struct Mind {
     view: View,
     writer: Option<WriterId>,
-    /// Dots that pieces of answers to requests for repair say are dead. A replica may believe it later, or when it is told
-    /// again.
+    /// Dots that repair responses marked as removed. The replica may defer these removals, so the
+    /// model applies them only once the store has.
     said_dead: BTreeSet<Dot>,
-    /// Writes that no frame has carried yet, by their index in the history.
+    /// History indexes of the writes that no frame has carried yet.
     burst: Vec<usize>,
-    /// Frames of writes that are not confirmed, and their writes.
+    /// The body and the writes of each unconfirmed frame that carries local writes.
     carried: BTreeMap<FrameId, (Vec<u8>, Vec<usize>)>,
-    /// Writes of an earlier incarnation, to be done again.
+    /// Unconfirmed writes of an earlier incarnation, which the replica must reapply.
     to_redo: Vec<usize>,
-    /// What it knew before a sleep that was longer than the retention. It takes it up again if nobody else has the database.
+    /// The node's state before a freeze longer than the retention. The replica restores it if no
+    /// peer has the database.
     asleep: Option<View>,
-    /// The dots of what it gave to combiners. It may tell everyone itself, if the combiner does not.
+    /// The dots that the node sent to combiners. It may broadcast them itself if the combiner fails
+    /// to.
     shared: BTreeSet<Dot>,
-    /// Frames that answers wait for, and their writes.
+    /// For each frame, the writes that are acknowledged once the frame is confirmed.
     awaited: BTreeMap<FrameId, Vec<usize>>,
-    /// Frames that were emitted.
+    /// The ids of all frames that the node has emitted, to check that none is reused.
     emitted: BTreeSet<FrameId>,
-    /// What it gathers as combiner, and what it sent of it.
+    /// The shares that the node has received and forwarded as the combiner.
     shares: Shares,
-    /// To whom frames went that were meant for one replica.
+    /// The recipient of each frame that was addressed to a single replica.
     addressed: BTreeMap<FrameId, String>,
-    /// The names of those whose inbox was found to be gone: what is sent again to them goes to others.
+    /// Replicas whose inbox no longer exists. Retransmissions to them go to other replicas.
     gone: BTreeSet<String>,
-    /// Frames of combiners that tell of writers that it did not know. It joins that later, or learns it otherwise.
+    /// Combined frames with writers that the node did not know. It merges them later or receives
+    /// their contents through repair.
     unread: Vec<Rc<[u8]>>,
-    /// What those knew who sent brief questions and answers that it has just received.
+    /// The senders' states for the fast-path repair frames that the node has just received.
     near: Vec<Rc<View>>,
-    /// Calls since the last full comparison.
+    /// Number of calls since the last full comparison with the store.
     unchecked: u32,
 }
 
 impl Mind {
-    /// Whether a frame only tells everyone what combiners were given before, and is not one that is sent again.
+    /// Returns whether a frame only broadcasts dots that were sent to a combiner before, and is not
+    /// a retransmission.
     fn has_shared(&self, body: &[u8], chunk: &Chunk) -> bool {
         spoken(chunk).is_subset(&self.shared) && !self.carried.values().any(|(carried, _)| carried == body)
     }
 }
 
-/// The witness of a run.
+/// Checks every call of a run against the reference model.
 #[derive(Clone, Debug, Default)]
 pub struct Witness {
-    /// All dots.
+    /// Every dot created in the run.
     pub model: Model,
-    /// All writes.
+    /// Every write applied in the run.
     pub history: History,
     minds: Vec<Mind>,
-    /// How many writes were done again after a sleep beyond the retention.
+    /// Number of writes reapplied after a freeze longer than the retention.
     pub redone: u64,
-    /// How many times somebody took off a total what others had deleted.
+    /// Number of baselines in which a writer subtracted its own total after another replica deleted
+    /// it.
     pub taken_off: u64,
-    /// How many times the replica that had deleted it did so, by a baseline.
+    /// Number of baselines in which the deleting replica subtracted another writer's total.
     pub baselines: u64,
-    /// The dots of shares that were sent on to everyone, confirmed by the broker.
+    /// The dots of shares that a combiner has broadcast, with the broker's confirmation.
     told: BTreeSet<Dot>,
-    /// What combined frames with a tally say, by their bytes: who knows other writers than the sender may not tell.
+    /// The expanded contents of combined frames with packed counter deltas, keyed by the encoded
+    /// frame. A receiver that knows different writers than the sender may be unable to expand them.
     tallied: BTreeMap<Vec<u8>, Chunk>,
-    /// What the senders of brief questions and answers knew, by the bytes of these: what they tell only the two understand.
+    /// The sender's state for each fast-path repair frame, keyed by the encoded frame. Only the two
+    /// peers can decode these frames, so the oracle uses the sender's state instead.
     near: BTreeMap<Vec<u8>, Rc<View>>,
-    /// How many frames of combiners carried something.
+    /// Number of combiner frames that carried writes.
     pub combined: u64,
-    /// How many times one was received by somebody who did not know all writers that it tells of.
+    /// Number of combiner frames received by a replica that did not know all of their writers.
     pub unread: u64,
-    /// How many frames along links of overlays carried something.
+    /// Number of overlay frames that carried writes.
     pub along: u64,
-    /// How many pieces of snapshots were written.
+    /// Number of snapshot frames written to the broker log.
     pub snapshots: u64,
-    /// Whether a part of a checkpoint was loaded: an older one may lack what took the place of what a newer one lost.
+    /// Whether any checkpoint part was loaded. If so, a newer part may have removed an entry whose
+    /// replacement is missing from an older part.
     is_loaded: bool,
 }
 
-/// Every so many calls a store checks itself by brute force.
+/// Number of calls between full checks of a store's contents and invariants.
 const SOUND_EVERY: u32 = 16;
 
-/// What a call was made on.
+/// The node on which a call was made, as the oracle sees it after the call.
 #[derive(Clone, Copy)]
 pub struct Scene<'a> {
     /// The node's index.
     pub node: usize,
-    /// Its name.
+    /// The replica's name.
     pub name: &'a str,
-    /// Its incarnation after the call.
+    /// The replica's incarnation after the call.
     pub incarnation: u64,
-    /// Its configuration.
+    /// The replica's configuration.
     pub config: &'a Config,
-    /// Its state after the call.
+    /// The replica's store after the call.
     pub store: &'a Store,
-    /// What its clock shows.
+    /// The node's local time.
     pub now: Timestamp,
 }
 
 impl Witness {
-    /// A node begins.
+    /// Adds an empty model for a newly started node.
     pub fn enter(&mut self) {
         self.minds.push(Mind::default());
     }
 
-    /// What a node knows.
+    /// Returns the expected state of a node.
     pub fn view(&self, node: usize) -> &View {
         &self.minds[node].view
     }
 
-    /// The frames of combiners that a node has, but has not understood.
+    /// Returns the combined frames that a node has received but could not expand yet.
     pub fn unread_by(&self, node: usize) -> &[Rc<[u8]>] {
         &self.minds[node].unread
     }
 
-    /// How many writes a node has still to do again.
+    /// Returns the number of writes that a node still has to reapply.
     pub fn left_to_redo(&self, node: usize) -> usize {
         self.minds[node].to_redo.len()
     }
 
-    /// A call found that the node had slept for too long.
+    /// Records that a node discarded its state after a freeze longer than the retention.
     pub fn started_anew(&mut self, node: usize) {
         let mind = &mut self.minds[node];
         let carried = std::mem::take(&mut mind.carried).into_values().flat_map(|(_, writes)| writes);
@@ -154,7 +163,7 @@ impl Witness {
         mind.unread.clear();
     }
 
-    /// A node received frames; some may be broken.
+    /// Applies received frames to a node's model, skipping frames that do not decode.
     pub fn received(&mut self, scene: Scene<'_>, bodies: &[Vec<u8>]) -> Result<()> {
         for body in bodies {
             let Ok(frame) = Frame::decode(body, &scene.config.cluster) else { continue };
@@ -168,13 +177,13 @@ impl Witness {
                 continue;
             }
             let mind = &mut self.minds[scene.node];
-            // Chunks were checked when they were sent.
+            // The chunks were already checked against the model when they were sent.
             match &frame.body {
                 Body::Delta(chunk) | Body::Lease(chunk) => mind.view.join(&self.model, chunk),
                 Body::Answer(answer) => mind.said_dead.extend(mind.view.join_piece(&self.model, &answer.chunk)),
                 Body::Combined(combined) => {
                     let said = if combined.tally.is_empty() { Some(&combined.chunk) } else { self.tallied.get(body) };
-                    let said = said.context("nobody has sent it")?;
+                    let said = said.context("the combined frame was never sent")?;
                     if mind.view.told_by(combined).is_some() {
                         mind.view.join(&self.model, said);
                     } else {
@@ -202,49 +211,50 @@ impl Witness {
         Ok(())
     }
 
-    /// A node read bodies of the log.
+    /// Applies frames from the broker log to a node's model.
     pub fn replayed(&mut self, scene: Scene<'_>, bodies: &[Vec<u8>]) -> Result<()> {
         for body in bodies {
             let frame = Frame::decode(body, &scene.config.cluster);
-            let frame = frame.map_err(|refused| anyhow::anyhow!("a logged frame is {refused:?}"))?;
+            let frame = frame.map_err(|refused| anyhow::anyhow!("invalid frame in the log: {refused:?}"))?;
             match &frame.body {
                 Body::Delta(chunk) => self.minds[scene.node].view.join(&self.model, chunk),
                 Body::Combined(combined) => {
-                    ensure!(combined.tally.is_empty(), "who reads the log need not know any writer");
+                    ensure!(combined.tally.is_empty(), "a logged frame must not abbreviate writer ids");
                     self.minds[scene.node].view.join(&self.model, &combined.chunk);
                 }
-                // The log receives every frame that goes to everyone.
+                // The log receives every broadcast frame, including those without data.
                 Body::Beat | Body::Wake | Body::Probe(_) => {}
-                other => bail!("{other:?} does not belong into the log"),
+                other => bail!("{other:?} does not belong in the log"),
             }
         }
         Ok(())
     }
 
-    /// A message of the queue `combiner` was acknowledged: what it told must have been confirmed for everyone.
+    /// Checks that a share is only acknowledged after the broker has confirmed a broadcast of all
+    /// its dots.
     pub fn acknowledged(&self, body: &[u8], cluster: &str) -> Result<()> {
-        let frame = Frame::decode(body, cluster).map_err(|refused| anyhow::anyhow!("a share is {refused:?}"))?;
+        let frame = Frame::decode(body, cluster).map_err(|refused| anyhow::anyhow!("invalid share: {refused:?}"))?;
         let Body::Share(chunk) = &frame.body else { return Ok(()) };
         let untold: Vec<Dot> = spoken(chunk).difference(&self.told).copied().collect();
-        ensure!(untold.is_empty(), "it is done with a share, but {untold:?} are not confirmed for everyone");
+        ensure!(untold.is_empty(), "a share was acknowledged before the broadcast of {untold:?} was confirmed");
         Ok(())
     }
 
-    /// A node took in a part of a checkpoint.
+    /// Applies a loaded checkpoint part to a node's model.
     pub fn loaded(&mut self, node: usize, part: &[u8]) -> Result<()> {
-        let chunk = Chunk::decode(part).context("a part that was taken in")?;
+        let chunk = Chunk::decode(part).context("a loaded checkpoint part")?;
         self.minds[node].view.join(&self.model, &chunk);
         self.is_loaded = true;
         Ok(())
     }
 
-    /// A node saved a part of a checkpoint.
+    /// Checks a saved checkpoint part against the model.
     pub fn saved(&self, part: &[u8]) -> Result<()> {
-        let chunk = Chunk::decode(part).context("a part that was saved")?;
-        self.model.check(&chunk).context("a part that was saved")
+        let chunk = Chunk::decode(part).context("a saved checkpoint part")?;
+        self.model.check(&chunk).context("a saved checkpoint part")
     }
 
-    /// A node was told outcomes: clients hear that their writes are confirmed.
+    /// Records publish outcomes, and marks the writes in confirmed frames as acknowledged.
     pub fn settled(&mut self, node: usize, receipts: &[Receipt]) {
         let mind = &mut self.minds[node];
         for receipt in receipts {
@@ -262,7 +272,8 @@ impl Witness {
         }
     }
 
-    /// A node answered operations. Gives the index of the write, if it wrote.
+    /// Applies a write request to the model and checks the response. Returns the write's index in
+    /// the history, or `None` if the request changed nothing.
     pub fn answered(
         &mut self,
         scene: Scene<'_>,
@@ -275,7 +286,7 @@ impl Witness {
         let write = self.perform(scene, operations, true)?;
         match (write, response.after) {
             (None, None) => {}
-            // It relies on writes that are not confirmed.
+            // A no-op may still wait for a frame, if its result depends on unconfirmed writes.
             (None, Some(_))
                 if {
                     let mind = &self.minds[scene.node];
@@ -285,7 +296,7 @@ impl Witness {
                 self.minds[scene.node].burst.push(write);
                 self.minds[scene.node].awaited.entry(after).or_default().push(write);
             }
-            (wrote, after) => bail!("{operations:?} wrote {wrote:?}, and its answer waits for {after:?}"),
+            (wrote, after) => bail!("{operations:?} wrote {wrote:?}, and its response waits for {after:?}"),
         }
         if operations.len() == 1 && response.status == 200 {
             let Operation { name, data_type, .. } = &operations[0];
@@ -297,22 +308,22 @@ impl Witness {
     }
 
     fn refused(&mut self, scene: Scene<'_>, operations: &[Operation], response: &Response) -> Result<()> {
-        ensure!(response.after.is_none(), "a refusal waits for a frame");
+        ensure!(response.after.is_none(), "an error response waits for a frame");
         let mind = &self.minds[scene.node];
-        // That nothing was changed shows when the store is compared.
+        // The later comparison with the store checks that the request changed nothing.
         let Some(writer) = mind.writer else { return Ok(()) };
-        // A token that names too many writers is refused before anybody looks at what the operations would do.
+        // A session token with too many writers is rejected before the operations are evaluated.
         if String::from_utf8_lossy(&response.body).contains("\"bad_context\"") {
             return Ok(());
         }
         let mut draft = Draft::new(&mind.view, writer, mind.view.tail(writer) + 1, UNKNOWN_STAMP);
         let overflows = operations.iter().any(|operation| draft.perform(operation).is_err());
-        ensure!(overflows == (response.status == 409), "{operations:?} was refused with {}", response.status);
+        ensure!(overflows == (response.status == 409), "{operations:?} was rejected with {}", response.status);
         Ok(())
     }
 
-    /// A node did operations: what the model makes of them. Gives the index of the write, if it wrote.
-    /// `is_alone` says whether the call did nothing else.
+    /// Applies operations to a node's model. Returns the write's index in the history, or `None` if
+    /// nothing changed. `is_alone` means that the call performed no other write.
     fn perform(&mut self, scene: Scene<'_>, operations: &[Operation], is_alone: bool) -> Result<Option<usize>> {
         let new = scene.store.context().map(|(writer, _)| writer).filter(|writer| !self.model.knows_writer(*writer));
         let new: Vec<WriterId> = new.collect();
@@ -320,7 +331,8 @@ impl Witness {
         let mind = &mut self.minds[scene.node];
         let writer = match new.first().copied().or(mind.writer) {
             Some(writer) => writer,
-            // It has written nothing: see below that this is right.
+            // The node has no writer id yet. A check below fails if the operations should have
+            // written.
             None => WriterId(0),
         };
         let first = mind.view.tail(writer) + 1;
@@ -328,12 +340,13 @@ impl Witness {
             let mut draft = Draft::new(&mind.view, writer, first, stamp)
                 .having_counted(&self.history.with_total, &self.history.markers);
             for operation in operations {
-                ensure!(draft.perform(operation).is_ok(), "{operation:?} should have been refused");
+                ensure!(draft.perform(operation).is_ok(), "{operation:?} should have been rejected");
             }
             draft.end();
             Ok(draft)
         };
-        // The clock that it took is the one thing that plain words do not tell: it is looked up, and checked below.
+        // The model cannot predict the write's timestamp, so read it from the store and validate it
+        // below.
         let stamp = stamp_of(scene.store, writer, first..draft(UNKNOWN_STAMP)?.next());
         let done = draft(stamp.unwrap_or(UNKNOWN_STAMP))?;
         let (seqs, puts, drops) = (first..done.next(), done.puts, done.drops);
@@ -353,7 +366,8 @@ impl Witness {
         Ok(Some(self.history.add(write)))
     }
 
-    /// A node may have written baselines: each must be a total that was deleted.
+    /// Records the baselines that a node wrote during the call, and checks that each refers to a
+    /// counter total that was deleted.
     fn note_baselines(&mut self, Scene { node, store, .. }: Scene<'_>) -> Result<()> {
         let mind = &mut self.minds[node];
         let new = store.context().map(|(writer, _)| writer).find(|writer| !self.model.knows_writer(*writer));
@@ -366,7 +380,7 @@ impl Witness {
                 bail!("it wrote {content:?} into {cell:?} without a request");
             };
             let counter = Cell { leaf, ..cell.clone() };
-            ensure!(self.history.was_deleted(up_to, &counter, amount), "nobody deleted {content:?} of {counter:?}");
+            ensure!(self.history.was_deleted(up_to, &counter, amount), "no write deleted {content:?} of {counter:?}");
             let (seqs, drops) = (dot.seq.0..dot.seq.0 + 1, BTreeSet::new());
             let puts = [(dot, Rc::new(Fact { cell, content }))].into();
             self.model.made(writer, seqs.clone(), &puts, &drops);
@@ -385,7 +399,7 @@ impl Witness {
         Ok(())
     }
 
-    /// A node answered a read.
+    /// Checks the response to a read against the node's expected state.
     pub fn read(&self, node: usize, name: &str, data_type: DataType, response: &Response) -> Result<()> {
         let expected = self.minds[node].view.read(name, data_type);
         match (response.status, expected) {
@@ -403,7 +417,7 @@ impl Witness {
         response: &Response,
         expected: &serde_json::Value,
     ) -> Result<()> {
-        let body: serde_json::Value = serde_json::from_slice(&response.body).context("an answer is no JSON")?;
+        let body: serde_json::Value = serde_json::from_slice(&response.body).context("a response is not JSON")?;
         ensure!(
             body["key"] == name && body["type"] == data_type.name() && body["value"] == *expected,
             "{name} of {} reads {body}, not {expected}",
@@ -418,7 +432,8 @@ impl Witness {
         Ok(())
     }
 
-    /// Ends a call: what it did by itself, what it sends, and whether its state is what it should be.
+    /// Finishes observing a call. Records the changes that the replica made without a request, then
+    /// checks its emitted frames and its store against the model.
     pub fn ended(&mut self, scene: Scene<'_>, effects: &Effects) -> Result<()> {
         let mind = &mut self.minds[scene.node];
         mind.near.drain(..).for_each(|told| mind.view.follow_view(&told, scene.store));
@@ -452,19 +467,20 @@ impl Witness {
         }
         if effects.quiet {
             let unsettled = mind.burst.len() + mind.carried.len() + mind.to_redo.len();
-            ensure!(unsettled == 0, "it says that it is quiet, with {unsettled} writes that are not confirmed");
+            ensure!(unsettled == 0, "the replica reports quiet with {unsettled} unconfirmed writes");
         }
         Ok(())
     }
 
-    /// The part of the state that a frame with these bytes carries, if it carries any.
+    /// Returns the chunk that a frame carries, if it can be decoded without a receiver's state.
+    /// `bytes` is the encoded frame.
     pub fn said<'a>(&'a self, bytes: &[u8], body: &'a Body) -> Option<&'a Chunk> {
         match body {
             Body::Delta(chunk) | Body::Lease(chunk) | Body::Share(chunk) => Some(chunk),
             Body::Answer(answer) => Some(&answer.chunk),
             Body::Combined(combined) if combined.tally.is_empty() => Some(&combined.chunk),
             Body::Combined(_) => self.tallied.get(bytes),
-            // Only who knows its writers understands it.
+            // These frames abbreviate writer ids, so decoding them needs the receiver's state.
             Body::Link(_) | Body::Near(_) => None,
             Body::Beat
             | Body::Wake
@@ -490,7 +506,7 @@ impl Witness {
             if operations.iter().any(|operation| draft.perform(operation).is_err()) {
                 continue;
             }
-            if let Some(again) = self.perform(scene, &operations, false).context("a write that is done again")? {
+            if let Some(again) = self.perform(scene, &operations, false).context("a reapplied write")? {
                 self.redone += 1;
                 self.minds[scene.node].burst.push(again);
             }
@@ -503,7 +519,7 @@ impl Witness {
         let length = frame.body.len();
         ensure!(length <= bound, "it has {length} bytes, more than {bound}");
         let decoded = Frame::decode(&frame.body, &scene.config.cluster);
-        let decoded = decoded.map_err(|refused| anyhow::anyhow!("it is {refused:?}"))?;
+        let decoded = decoded.map_err(|refused| anyhow::anyhow!("invalid frame: {refused:?}"))?;
         ensure!(decoded.encode(&scene.config.cluster) == frame.body, "its encoding is not canonical");
         ensure!(HEADER_MAX_BYTES <= bound, "a header is longer than a frame");
         let carries = match &decoded.body {
@@ -527,7 +543,7 @@ impl Witness {
             Body::Share(chunk) => {
                 ensure!(
                     self.sent(scene.node, frame, chunk, false)? || chunk.is_empty(),
-                    "it shares what is not its own"
+                    "the share carries no local write"
                 );
                 self.minds[scene.node].shared.extend(spoken(chunk));
                 true
@@ -536,13 +552,13 @@ impl Witness {
                 self.combined += u64::from(combined.has_writes());
                 ensure!(
                     combined.tally.is_empty() || scene.config.log_bytes == 0,
-                    "who reads the log alone cannot read it"
+                    "a logged frame must not abbreviate writer ids"
                 );
                 let chunk = match self.said(&frame.body, &decoded.body) {
                     Some(said) => said.clone(),
                     None => {
                         let view = &self.minds[scene.node].view;
-                        view.told_by(combined).context("its own sender does not understand it")?
+                        view.told_by(combined).context("the sender cannot resolve its own frame")?
                     }
                 };
                 self.sent(scene.node, frame, &chunk, true)?;
@@ -551,7 +567,7 @@ impl Witness {
                 }
                 true
             }
-            Body::Lease(_) | Body::Fire(..) => bail!("nobody has asked for a lease or defined a trigger"),
+            Body::Lease(_) | Body::Fire(..) => bail!("this workload uses no counter leases or triggers"),
             Body::Link(link) => self.sent_along(scene, frame, link)?,
             Body::Near(_) | Body::Ask(Ask { want: Want::Missed(_) | Want::Near { .. }, .. }) => {
                 self.near.insert(frame.body.clone(), self.minds[scene.node].view.clone().into());
@@ -574,33 +590,34 @@ impl Witness {
                 | (Body::Delta(_), Route::Everyone | Route::Log)
                 | (Body::Beat | Body::Wake | Body::Combined(..), Route::Everyone)
         );
-        ensure!(fits, "such a frame does not go there");
+        ensure!(fits, "wrong route for this frame type");
         let mind = &mut self.minds[scene.node];
         if let Route::One(name) = &frame.route {
             mind.addressed.insert(frame.id, name.clone());
         }
-        ensure!(carries || !mind.awaited.contains_key(&frame.id), "an answer waits for it, and it carries no writes");
-        ensure!(mind.emitted.insert(frame.id), "its id was given before");
+        ensure!(carries || !mind.awaited.contains_key(&frame.id), "a response waits for a frame without writes");
+        ensure!(mind.emitted.insert(frame.id), "the frame id was reused");
         Ok(())
     }
 
-    /// A node sends what is new to it along a link of an overlay: only what it knows, and its own writes at once. Gives whether
-    /// writes of its own are among it.
+    /// Checks an overlay frame: it may only contain dots that its sender has seen, and must carry
+    /// the writes that wait for it. Returns whether it carries any of the sender's own writes.
     fn sent_along(
         &mut self,
         scene: Scene<'_>,
         frame: &dayfly_core::effect::Frame,
         link: &OverlayDelta,
     ) -> Result<bool> {
-        let Route::One(to) = &frame.route else { bail!("it goes along no link") };
-        ensure!(to != scene.name || !link.chunk.is_empty(), "it greets itself");
+        let Route::One(to) = &frame.route else { bail!("an overlay frame must have one recipient") };
+        ensure!(to != scene.name || !link.chunk.is_empty(), "an overlay heartbeat is addressed to its sender");
         let mind = &mut self.minds[scene.node];
-        let chunk = understood(link, &mind.view).context("its own sender does not understand it")?;
+        let chunk = understood(link, &mind.view).context("the sender cannot resolve its own frame")?;
         self.model.check(&chunk)?;
         let spoken = spoken(&chunk);
         let unknown = spoken.iter().find(|dot| !mind.view.has_seen(**dot));
-        ensure!(unknown.is_none(), "it tells of {unknown:?}, which its sender has not seen");
-        // The same may go to several; what is sent again goes to the same one, unless that is gone.
+        ensure!(unknown.is_none(), "the frame contains {unknown:?}, which its sender has not seen");
+        // The same body may be sent to several neighbours. It is a retransmission only if the
+        // recipient is the same, or the original recipient is gone.
         let is_again = |id: &FrameId, body: &Vec<u8>| {
             let before = mind.addressed.get(id);
             *body == frame.body && before.is_some_and(|before| before == to || mind.gone.contains(before))
@@ -614,7 +631,7 @@ impl Witness {
         };
         mind.burst = rest;
         for write in mind.awaited.get(&frame.id).into_iter().flatten() {
-            ensure!(writes.contains(write), "an answer waits for it, but it does not carry the write");
+            ensure!(writes.contains(write), "a response waits for a frame that lacks its write");
         }
         self.along += u64::from(!chunk.is_empty());
         let has_own = !writes.is_empty();
@@ -624,8 +641,8 @@ impl Witness {
         Ok(has_own)
     }
 
-    /// A node sends writes of its own, and as combiner what it gathered: exactly that. Gives whether writes of its own are
-    /// among it.
+    /// Checks that a frame carries exactly the node's own writes and, if `combines`, the shares
+    /// that it received. Returns whether the frame carries any of the node's own writes.
     fn sent(&mut self, node: usize, frame: &dayfly_core::effect::Frame, chunk: &Chunk, combines: bool) -> Result<bool> {
         self.model.check(chunk)?;
         let mind = &mut self.minds[node];
@@ -635,7 +652,8 @@ impl Witness {
             None => std::mem::take(&mut mind.burst),
         };
         let spoken = spoken(chunk);
-        // Shares may speak of own writes that have not been sent: repair told them.
+        // Shares may contain dots of this node's unsent writes, if another replica obtained them
+        // through repair.
         let is_others = combines
             && again.is_none()
             && !mind.awaited.contains_key(&frame.id)
@@ -644,24 +662,27 @@ impl Witness {
             writes.into_iter().partition(|write| !is_others && self.history.writes[*write].dots().is_subset(&spoken));
         let meant: BTreeSet<Dot> = carried.iter().flat_map(|write| self.history.writes[*write].dots()).collect();
         if combines {
-            mind.shares.sent(frame, chunk, &meant, &spoken).with_context(|| format!("its own are {meant:?}"))?;
+            mind.shares
+                .sent(frame, chunk, &meant, &spoken)
+                .with_context(|| format!("the local writes cover {meant:?}"))?;
         } else {
-            // One that was done again may itself have dropped what a piece of an answer had said is dead.
+            // A reapplied write may also remove dots that a repair response had already marked as
+            // removed.
             let is_extra = |dot: &&Dot| !meant.contains(dot) && !self.model.is_dropped(**dot);
             let is_right = meant.is_subset(&spoken) && !spoken.iter().any(|dot| is_extra(&dot));
             ensure!(
                 meant == spoken || (is_right && self.redone > 0),
-                "it speaks of {spoken:?}; its writes are of {meant:?}"
+                "the frame covers {spoken:?}, but its writes cover {meant:?}"
             );
         }
         mind.burst = waiting.into_iter().chain(std::mem::take(&mut mind.burst)).collect();
         for write in mind.awaited.get(&frame.id).into_iter().flatten() {
-            ensure!(carried.contains(write), "an answer waits for it, but it does not carry the write");
+            ensure!(carried.contains(write), "a response waits for a frame that lacks its write");
         }
         for (awaited, writes) in &mind.awaited {
             let is_elsewhere = again.is_none() && *awaited != frame.id;
             let write = writes.iter().find(|write| is_elsewhere && carried.contains(write));
-            ensure!(write.is_none(), "it carries a write whose answer waits for {awaited:?}");
+            ensure!(write.is_none(), "the frame carries a write whose response waits for {awaited:?}");
         }
         let has_own = !carried.is_empty();
         if has_own {
@@ -671,12 +692,13 @@ impl Witness {
     }
 }
 
-/// What came along a link, as somebody understands it who knows this.
+/// Resolves the abbreviated writer ids of an overlay delta against `view`. Returns `None` if an id
+/// is unknown or ambiguous.
 pub fn understood(link: &OverlayDelta, view: &View) -> Option<Chunk> {
     link.chunk.clone().resolve(|head| view.writer_with(head))
 }
 
-/// The dots that a chunk speaks of.
+/// Returns all dots in a chunk's causal context, live or removed.
 pub fn spoken(chunk: &Chunk) -> BTreeSet<Dot> {
     let of = |part: &ChunkPart| {
         let writer = part.writer;
@@ -686,16 +708,17 @@ pub fn spoken(chunk: &Chunk) -> BTreeSet<Dot> {
     chunk.parts.iter().flat_map(of).collect()
 }
 
-/// Whether a state has all that a chunk says.
+/// Returns whether `store` already contains all of the chunk's dots and removals.
 fn is_all_in(chunk: &Chunk, store: &Store) -> bool {
     spoken(chunk).into_iter().all(|dot| {
-        let part = chunk.parts.iter().find(|part| part.writer == dot.writer).expect("it speaks of this writer");
+        let part = chunk.parts.iter().find(|part| part.writer == dot.writer).expect("the dot is from this chunk");
         let is_live = part.entries.iter().any(|entry| entry.seq == dot.seq.0);
         store.has_seen(dot) && (is_live || store.live(dot.writer).all(|seq| seq != dot.seq.0))
     })
 }
 
-/// The clock that a request gave to what it put into registers; all of one request have the same.
+/// Returns the timestamp of the register entries that a request wrote, if any is still live. All
+/// entries of one request share a timestamp.
 fn stamp_of(store: &Store, writer: WriterId, seqs: std::ops::Range<u64>) -> Option<u64> {
     if store.live(writer).next_back().is_none_or(|last| last < seqs.start) {
         return None;
@@ -712,7 +735,8 @@ fn stamp_of(store: &Store, writer: WriterId, seqs: std::ops::Range<u64>) -> Opti
     })
 }
 
-/// A clock is not behind the wall clock, and ahead of what the write replaces, so that it wins everywhere.
+/// Checks that a write's timestamp is not behind the wall clock, and is higher than the timestamps
+/// of the values that it replaces, so that it wins on every replica.
 fn check_stamp<'m>(
     stamp: u64,
     now: Timestamp,

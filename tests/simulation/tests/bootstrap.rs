@@ -1,4 +1,4 @@
-//! How newcomers get the database.
+//! Tests how new replicas bootstrap from their peers, with lost frames and killed peers.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -27,7 +27,7 @@ fn none() -> BTreeSet<u64> {
     BTreeSet::new()
 }
 
-/// Replicas that all have the stock, awake and agreeing.
+/// Starts `count` replicas preloaded with `BULK_SET`, and waits until they have converged.
 fn servers(cluster: &mut Cluster<'_>, count: usize) -> Vec<NodeId> {
     let ids: Vec<NodeId> =
         (0..count).map(|nth| stocked(cluster, &format!("server-{nth}"), STOCK, &none(), &none())).collect();
@@ -43,8 +43,9 @@ fn small_frames() -> Plan {
     plan
 }
 
-/// Pieces of answers that were published, and how many of them covered something again that an earlier one covered that
-/// had arrived. One that says only that nothing is missing covers nothing here.
+/// Returns the number of captured repair response frames, and how many of them overlap a range that
+/// an earlier frame had already delivered. `lost` holds the indexes of undelivered frames. Empty
+/// frames never count as overlapping.
 fn pieces(cluster: &Cluster<'_>, lost: &BTreeSet<usize>) -> (usize, usize) {
     let (mut count, mut again) = (0, 0);
     let mut arrived = Ranges::default();
@@ -65,7 +66,8 @@ fn pieces(cluster: &Cluster<'_>, lost: &BTreeSet<usize>) -> (usize, usize) {
     (count, again)
 }
 
-/// Loses every so-manieth piece of an answer. Gives where the numbers of the lost ones are written.
+/// Drops every `nth` repair response frame. Returns a shared set that collects the indexes of the
+/// dropped frames.
 fn lose_every(cluster: &mut Cluster<'_>, nth: usize) -> Rc<RefCell<BTreeSet<usize>>> {
     let lost = Rc::new(RefCell::new(BTreeSet::new()));
     let (log, mut count) = (lost.clone(), 0);
@@ -168,16 +170,17 @@ fn a_newcomer_keeps_and_serves_what_it_got_before_its_only_server_was_killed() {
     let newcomer = join(&mut cluster, "newcomer", false);
     let until = cluster.now + 10_000;
     while status(&mut cluster, newcomer, "entries").as_u64() < Some(5_000) {
-        assert!(cluster.step(until).expect("a step"), "it is being filled");
+        assert!(cluster.step(until).expect("a step"), "the replica is bootstrapping");
     }
     cluster.kill(ids[0]);
     cluster.run_for(100).expect("a run");
     let kept = status(&mut cluster, newcomer, "entries").as_u64().expect("a number");
     assert!((5_000..STOCK.len()).contains(&kept), "it has {kept} entries");
     assert_eq!(status(&mut cluster, newcomer, "complete"), false, "it knows that there is more");
-    // Its server's lease lasts, so it is waited for; but not for as long as the lease.
+    // The killed peer's awake period has not ended, so the new replica waits for it. It gives up
+    // well before that period ends.
     cluster.run_for(30_000).expect("a run");
-    assert_eq!(status(&mut cluster, newcomer, "complete"), true, "nobody else has the database");
+    assert_eq!(status(&mut cluster, newcomer, "complete"), true, "no other replica has the database");
     let third = join(&mut cluster, "third", false);
     agree(&mut cluster);
     assert_eq!(status(&mut cluster, third, "entries"), kept);
@@ -198,7 +201,7 @@ fn a_founder_killed_at_once_leaves_a_cluster_that_works() {
     }
 }
 
-/// Sets registers, twenty to a batch.
+/// Writes `value` to each of the named registers, in batches of twenty.
 fn set_all(cluster: &mut Cluster<'_>, id: NodeId, names: &[String], value: &str) {
     for names in names.chunks(20) {
         let set = |name: &String| Operation {
@@ -215,13 +218,14 @@ fn set_all(cluster: &mut Cluster<'_>, id: NodeId, names: &[String], value: &str)
 #[test]
 fn no_value_vanishes_when_the_server_is_killed_between_its_removal_and_what_took_its_place() {
     let mut in_part = 0;
-    // Which of two writers comes first in the order of dots is chance: with these seeds it is now the one, now the other.
+    // The order of the two writer ids is random. These seeds cover both orders.
     for (seed, killed_after) in (1..=4).flat_map(|seed| (1..8).map(move |pieces| (seed, pieces))) {
         let mut cluster = Cluster::new(seed, small_frames(), &CoreMaker);
         let server = join(&mut cluster, "server", true);
         let keeper = join(&mut cluster, "keeper", false);
         agree(&mut cluster);
-        // Written by both, so that in the order of dots some removals come before what took their place, and some after.
+        // Both replicas write, so that in dot order some removals precede their replacements and
+        // some follow them.
         let names = |of: &str| (0..200).map(|nth| format!("{of}-{nth}")).collect::<Vec<String>>();
         let (by_server, by_keeper) = (names("server"), names("keeper"));
         set_all(&mut cluster, server, &by_server, "old");
@@ -259,12 +263,12 @@ fn what_a_lost_server_said_is_gone_is_not_told_to_others_that_have_it() {
     let holder = join(&mut cluster, "holder", false);
     operate(&mut cluster, server, "k", DataType::GCounter, Deed::Count(2));
     agree(&mut cluster);
-    // The total that takes the place of this one reaches nobody.
+    // Drop all frames, so that no other replica receives the total that replaces the first one.
     cluster.filter = Some(Box::new(|_| false));
     operate(&mut cluster, server, "k", DataType::GCounter, Deed::Count(9));
     cluster.run_for(100).expect("a run");
     let node = cluster.node(server);
-    let store = node.life.store().expect("the core can be looked into");
+    let store = node.life.store().expect("a native replica exposes its store");
     let (writer, _) = store.context().next().expect("it has written");
     let mut first = DotSet::default();
     first.insert(Dot { writer, seq: Seq(1) });

@@ -1,4 +1,5 @@
-//! Replicas whose clocks are wrong: they say less than they might, and never something false.
+//! Tests that replicas with wrong clocks still bootstrap and repair, and that peers report the
+//! skew.
 
 use dayfly_core::cell::DataType;
 use dayfly_simulation::cluster::Cluster;
@@ -8,7 +9,7 @@ use dayfly_simulation::types::Deed;
 
 use crate::{LEASE_MS, agree, cluster, config, join, operate, status, value};
 
-/// By how much a clock is ahead of the true time, in milliseconds.
+/// The clock offsets to test, in milliseconds ahead of the true time.
 const WRONG: [i64; 8] = [-3_600_000, -30_000, -10_000, -1_000, 1_000, 10_000, 30_000, 3_600_000];
 
 fn join_with_clock(cluster: &mut Cluster<'_>, name: &str, ahead_ms: i64) -> NodeId {
@@ -82,7 +83,7 @@ fn a_clock_that_is_off_by_a_day_is_told_by_those_who_were_there_before() {
         cluster.run_for(1_000).expect("a run");
         let off = status(&mut cluster, first, "clocks_off");
         let ahead_ms =
-            off[0]["ahead_ms"].as_i64().unwrap_or_else(|| panic!("{wrong} ms off, and nobody says so: {off}"));
+            off[0]["ahead_ms"].as_i64().unwrap_or_else(|| panic!("{wrong} ms off, but it is not reported: {off}"));
         assert!((ahead_ms - wrong).abs() < 1_000, "{ahead_ms}, not {wrong}");
     }
 }

@@ -1,4 +1,5 @@
-//! Combining: what is for everyone goes through one replica, who may die at any point.
+//! Tests combining, in which one replica merges all deltas into a single broadcast, including
+//! combiners that die or freeze at any point.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ use dayfly_simulation::witness::spoken;
 
 use crate::{agree, cluster, join, operate, status, stocked, value};
 
-/// All is combined.
+/// Returns a plan in which every broadcast goes through the combiner.
 fn combining() -> Plan {
     let mut plan = Plan::calm();
     plan.config.combine_above = 0;
@@ -25,7 +26,7 @@ fn combining() -> Plan {
     plan
 }
 
-/// A cluster of so many that agree.
+/// Starts a converged cluster of `count` replicas. The first one is the combiner.
 fn members(plan: Plan, count: usize) -> (Cluster<'static>, Vec<NodeId>) {
     let mut cluster = cluster(plan);
     let mut ids = Vec::new();
@@ -36,14 +37,15 @@ fn members(plan: Plan, count: usize) -> (Cluster<'static>, Vec<NodeId>) {
     (cluster, ids)
 }
 
-/// Each adds one to a counter of all, and one to its own.
+/// Increments the counter `all` by one at each of the given replicas.
 fn all_write(cluster: &mut Cluster<'_>, ids: &[NodeId]) {
     for id in ids {
         operate(cluster, *id, "all", DataType::GCounter, Deed::Count(1));
     }
 }
 
-/// Shares with writes, combined frames with writes, and requests for repair, that were published.
+/// Returns the numbers of captured shares with writes, combined frames with writes, and repair
+/// requests. Panics if a delta bypassed the combiner.
 fn counts(cluster: &Cluster<'_>) -> (usize, usize, usize) {
     let (mut shares, mut combined, mut asks) = (0, 0, 0);
     for (published, frame) in cluster.tapped() {
@@ -84,7 +86,8 @@ fn combining_alone_starts_no_repair_in_a_large_cluster() {
     cluster.run_for(10_000).expect("a run");
     cluster.tap();
     for round in 0..20 {
-        // Some in each round, so that shares come while others are on their way back.
+        // A third of the replicas write in each round, so that new shares arrive while combined
+        // frames are still in transit.
         for id in ids.iter().skip(round % 3).step_by(3) {
             operate(&mut cluster, *id, "all", DataType::GCounter, Deed::Count(1));
         }
@@ -97,8 +100,8 @@ fn combining_alone_starts_no_repair_in_a_large_cluster() {
     assert_eq!(asks, 0, "requests for repair");
 }
 
-/// Whoever wrote while a frame was on its way to it differs from the root that the frame tells, until its own write comes back
-/// seconds later.
+/// A replica that writes while a combined frame is in transit differs from that frame's state
+/// digest until its own write is broadcast, seconds later. This must not trigger repair.
 #[test]
 fn rounds_of_seconds_start_no_repair() {
     const ROUND_MS: u64 = 3_000;
@@ -109,11 +112,12 @@ fn rounds_of_seconds_start_no_repair() {
     cluster.run_for(30_000).expect("a run");
     cluster.tap();
     operate(&mut cluster, ids[1], "all", DataType::GCounter, Deed::Count(1));
-    // So that the combiner itself does not write right before its frame, whose root would tell more than the frame does.
+    // Wait, so that the combiner does not write just before it sends its frame. The frame's state
+    // digest would then cover more than its contents.
     cluster.run_for(ROUND_MS - 60).expect("a run");
     for _ in 0..6 {
-        // While the round ends and its frame is on its way, so that many have written what it does not tell. They do so in each
-        // round: the first write after its end begins the next.
+        // Write while the round ends and its frame is in transit, so that many replicas have writes
+        // that the frame lacks. The first write after the end starts the next round.
         for nth in 0..120 {
             operate(&mut cluster, ids[nth % COUNT], "all", DataType::GCounter, Deed::Count(1));
             cluster.run_for(1).expect("a run");
@@ -128,14 +132,15 @@ fn rounds_of_seconds_start_no_repair() {
 
 #[test]
 fn a_share_that_the_broker_loses_is_noticed_though_nobody_writes_after_it() {
-    // The writer publishes a recent share again itself. Once a combined frame has arrived more than
-    // a second after the share, only the comparison of state digests can find the loss.
+    // The writer republishes a recent share itself. If a combined frame arrives more than a second
+    // after the share, only comparing state digests can detect the loss.
     for delay_ms in [0, 1_500] {
         recovers_lost_share(delay_ms);
     }
 }
 
-/// Drops one share, writes at another replica `delay_ms` later, and expects the cluster to converge.
+/// Drops one share, writes at another replica `delay_ms` later, and expects the cluster to
+/// converge.
 fn recovers_lost_share(delay_ms: u64) {
     let (mut cluster, ids) = members(combining(), 4);
     cluster.run_for(10_000).expect("a run");
@@ -158,7 +163,7 @@ fn recovers_lost_share(delay_ms: u64) {
     }
 }
 
-/// Runs until the first member has taken so many shares of the others.
+/// Runs until `combiner` holds `shares` unacknowledged shares.
 fn run_until_taken(cluster: &mut Cluster<'_>, combiner: NodeId, shares: usize) {
     let until = cluster.now + 1_000;
     while cluster.node(combiner).taken.len() < shares {
@@ -166,16 +171,16 @@ fn run_until_taken(cluster: &mut Cluster<'_>, combiner: NodeId, shares: usize) {
     }
 }
 
-/// How many times each dot was sent to everyone.
+/// Returns, for each dot, the number of captured combined frames that contain it.
 fn told(cluster: &Cluster<'_>) -> Vec<usize> {
     let mut told: BTreeMap<_, usize> = BTreeMap::new();
     combined(cluster).into_iter().flatten().for_each(|dot| *told.entry(dot).or_default() += 1);
     told.into_values().collect()
 }
 
-/// The dots of which each frame of a combiner speaks.
+/// Returns the dots in the causal context of each captured combined frame.
 fn combined(cluster: &Cluster<'_>) -> Vec<BTreeSet<Dot>> {
-    let witness = cluster.witness.as_ref().expect("there is a witness");
+    let witness = cluster.witness.as_ref().expect("the oracle is enabled");
     let frames = cluster.tapped().into_iter().filter(|(_, frame)| matches!(frame.body, Body::Combined(_)));
     frames.filter_map(|(published, frame)| witness.said(&published.body, &frame.body).map(spoken)).collect()
 }
@@ -186,7 +191,7 @@ fn a_combiner_killed_before_it_sends_loses_nothing() {
     cluster.tap();
     all_write(&mut cluster, &ids[1..]);
     run_until_taken(&mut cluster, ids[0], 3);
-    // Nobody has what the writers were told is safe, but the queue.
+    // Kill all replicas, so that the confirmed writes exist only in the `combiner` queue.
     ids.iter().for_each(|id| cluster.kill(*id));
     assert_eq!(cluster.mail_of_combiner().count(), 3);
     let successor = join(&mut cluster, "successor", false);
@@ -203,7 +208,7 @@ fn a_combiner_killed_before_its_frame_is_confirmed_sends_an_interval_twice_and_n
     let (mut cluster, ids) = members(plan, 4);
     cluster.tap();
     all_write(&mut cluster, &ids[1..]);
-    // An interval is sent, and the next one gathered.
+    // Let the combiner broadcast one round and collect the shares of the next.
     let until = cluster.now + 1_000;
     while told(&cluster).is_empty() {
         assert!(cluster.step(until).expect("a step"), "it sends");
@@ -215,8 +220,8 @@ fn a_combiner_killed_before_its_frame_is_confirmed_sends_an_interval_twice_and_n
     for id in &ids[1..] {
         assert_eq!(value(&mut cluster, *id, "all", DataType::GCounter), 6);
     }
-    // Each write of the first interval was told, told again by the successor, and told once more as what the second
-    // write of the same counter dropped.
+    // A write of the first round is broadcast at most three times: by the combiner, by its
+    // successor, and as a removed dot in the same writer's second increment.
     let told = told(&cluster);
     assert_eq!(told.len(), 6);
     assert!(told.iter().all(|times| *times <= 3), "{told:?}");
@@ -248,14 +253,14 @@ fn writes_go_around_a_combiner_that_stands_still_unnoticed() {
     cluster.run_for(4_000).expect("a run");
     let seen = |cluster: &mut Cluster<'_>| [1, 2, 3].map(|at| value(cluster, ids[at], "all", DataType::GCounter));
     assert_eq!(seen(&mut cluster), [6, 6, 6].map(serde_json::Value::from));
-    // What follows waits for nobody.
+    // Later writes bypass the stalled combiner without any delay.
     all_write(&mut cluster, &ids[1..]);
     cluster.run_for(200).expect("a run");
     assert_eq!(seen(&mut cluster), [9, 9, 9].map(serde_json::Value::from));
     cluster.thaw(ids[0]).expect("a thaw");
     agree(&mut cluster);
     assert_eq!(value(&mut cluster, ids[0], "all", DataType::GCounter), 9);
-    // Combining goes on.
+    // Once the combiner has resumed, writes go through it again.
     cluster.tap();
     all_write(&mut cluster, &ids);
     agree(&mut cluster);
@@ -269,7 +274,8 @@ fn a_share_whose_content_the_combiner_knows_is_passed_on_all_the_same() {
     cluster.run_for(40).expect("a run");
     let share = cluster.node(ids[0]).taken.front().expect("it has the share").1.message.clone();
     let name = cluster.plan.config.cluster.clone();
-    // What it makes of the share gets to nobody, and the combiner, who knows the share by now, gets it once more.
+    // Drop the combined frame. Then deliver the share again to the combiner, which already has its
+    // contents.
     cluster.filter = Some(Box::new(|_| false));
     cluster.run_for(1_000).expect("a run");
     cluster.filter = None;
@@ -286,7 +292,8 @@ fn a_share_whose_content_the_combiner_knows_is_passed_on_all_the_same() {
 #[test]
 fn what_a_replica_alone_had_gets_to_those_that_the_combiner_told_its_root_before_it_knew() {
     let (mut cluster, ids) = members(combining(), 4);
-    // What one of them writes gets to nobody, and not into the queue either.
+    // Fail all of one replica's publishes, so that its write reaches neither its peers nor the
+    // `combiner` queue.
     let loner = ids[3];
     cluster.gate = Some(Box::new(move |id, _| id != loner));
     operate(&mut cluster, loner, "alone", DataType::GSet, Deed::Add(vec!["1".into()]));
@@ -321,13 +328,14 @@ fn is_share_of_writes(body: &[u8], route: &Route) -> bool {
     *route == Route::Combiner && matches!(frame.body, Body::Share(chunk) if !chunk.is_empty())
 }
 
-/// How many counts combined frames told of without naming their writers in full.
+/// Returns the number of counter totals that captured combined frames carried in packed form, with
+/// abbreviated writer ids.
 fn tallied(cluster: &Cluster<'_>) -> usize {
     let counts = |frame: Frame| if let Body::Combined(told) = frame.body { told.tally.entry_count() } else { 0 };
     cluster.tapped().into_iter().map(|(_, frame)| counts(frame)).sum()
 }
 
-/// Lets no combined frame get to this replica.
+/// Drops all combined frames addressed to the replica `to`.
 fn lose_combined(cluster: &mut Cluster<'_>, to: NodeId) {
     let name = cluster.node(to).name.clone();
     cluster.filter = Some(Box::new(move |passing| {
@@ -347,8 +355,8 @@ fn who_missed_that_a_writer_is_new_asks_once_for_all_that_is_told_of_it() {
     cluster.tap();
     all_write(&mut cluster, &ids[1..5]);
     cluster.run_for(100).expect("a run");
-    assert_eq!(tallied(&cluster), 4, "all know the writers but one");
-    assert_eq!(cluster.witness.as_ref().expect("there is a witness").unread, 1);
+    assert_eq!(tallied(&cluster), 4, "the counts are packed, although one replica lacks the writers");
+    assert_eq!(cluster.witness.as_ref().expect("the oracle is enabled").unread, 1);
     agree(&mut cluster);
     assert_eq!(value(&mut cluster, ids[5], "all", DataType::GCounter), 8);
     let (shares, combined, asks) = counts(&cluster);
@@ -382,8 +390,8 @@ fn a_newcomer_knows_what_was_counted_while_it_was_filled() {
     agree(&mut cluster);
     assert_eq!(value(&mut cluster, newcomer, "all", DataType::GCounter), rounds * COUNT);
     assert!(
-        cluster.witness.as_ref().expect("there is a witness").unread > 0,
-        "it is told of writers that are new to it"
+        cluster.witness.as_ref().expect("the oracle is enabled").unread > 0,
+        "the new replica receives counts of unknown writers"
     );
     let asks = cluster.tapped().into_iter().filter(|(_, frame)| matches!(frame.body, Body::Ask(_)));
     assert_eq!(asks.filter(|(published, _)| published.at > complete_at).count(), 0, "requests once it is complete");
@@ -401,7 +409,7 @@ fn the_log_alone_tells_all_that_was_counted() {
     }
     let (_, combined, _) = counts(&cluster);
     assert!(combined >= 3, "{combined} combined frames");
-    assert_eq!(tallied(&cluster), 0, "who reads them from the log may know no writer");
+    assert_eq!(tallied(&cluster), 0, "logged frames must not abbreviate writer ids");
     ids.iter().for_each(|id| cluster.kill(*id));
     let successor = join(&mut cluster, "successor", false);
     agree(&mut cluster);
@@ -429,11 +437,14 @@ fn a_batch_that_counts_and_removes_is_seen_at_once_where_other_counts_are_not_un
     let until = cluster.now + 1_000;
     while value(&mut cluster, reader, "tasks", DataType::OrSet) == serde_json::json!([1]) {
         assert_eq!(value(&mut cluster, reader, "done", DataType::GCounter), 1);
-        assert!(cluster.step(until).expect("a step"), "it hears of the batch");
+        assert!(cluster.step(until).expect("a step"), "the batch arrives");
     }
     assert_eq!(value(&mut cluster, reader, "done", DataType::GCounter), 2);
-    assert_eq!(tallied(&cluster), 3, "of the others");
-    assert!(value(&mut cluster, reader, "all", DataType::GCounter).is_null(), "it does not understand that yet");
+    assert_eq!(tallied(&cluster), 3, "the other replicas' counts are packed");
+    assert!(
+        value(&mut cluster, reader, "all", DataType::GCounter).is_null(),
+        "the reader cannot expand the packed counts yet"
+    );
     agree(&mut cluster);
     assert_eq!(value(&mut cluster, reader, "all", DataType::GCounter), 6);
 }
@@ -443,7 +454,8 @@ fn writes_that_went_out_by_themselves_are_not_told_again_by_what_is_gathered_nex
     let mut plan = combining();
     plan.config.combine_above = 2;
     let (mut cluster, ids) = members(plan, 3);
-    // Alone again, the combiner sends its own burst by itself as it goes to sleep, with nothing gathered.
+    // With too few members for combining, the combiner broadcasts its own write batch directly when
+    // it suspends.
     cluster.leave(ids[1]).expect("a leave");
     cluster.run_for(1_000).expect("a run");
     cluster.kill(ids[1]);
@@ -454,7 +466,7 @@ fn writes_that_went_out_by_themselves_are_not_told_again_by_what_is_gathered_nex
     cluster.wake(ids[0], crate::LEASE_MS).expect("a wake");
     let third = join(&mut cluster, "third", false);
     agree(&mut cluster);
-    // It is the combiner again once the other, who took its place, has been asleep.
+    // Suspend the replica that took over, so that the first replica becomes the combiner again.
     cluster.suspend(ids[2]).expect("a suspension");
     cluster.wake(ids[2], crate::LEASE_MS).expect("a wake");
     agree(&mut cluster);

@@ -1,7 +1,7 @@
-//! What repair costs, counted and compared with what was counted when `tests/fixtures/golden/counts.toml` was last blessed, and with
-//! the goals that stand here.
+//! Measures the cost of repair, and compares it with fixed limits and with the golden file
+//! `tests/fixtures/golden/counts.toml`.
 //!
-//! `DAYFLY_BLESS=1 cargo test --release -p dayfly-simulation costs` writes the file anew.
+//! `DAYFLY_BLESS=1 cargo test --release -p dayfly-simulation costs` regenerates the file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -12,12 +12,13 @@ use dayfly_simulation::tap::Repairs;
 
 use crate::{LEASE_MS, agree, cluster};
 
-/// 100,000 entries of 100 writers.
+/// A set of 100,000 entries from 100 writers.
 const STOCK: Stock = Stock { writers: 100, each: 1_000 };
 
-/// The bytes of the frames in which two replicas that are equal tell each other so.
+/// Returns the bytes sent, and the repair traffic, when two identical replicas compare their
+/// states.
 fn compare_equal() -> (u64, Repairs) {
-    // As by default: a replica that holds folding back says so in each frame.
+    // Keep folding enabled, as by default. Disabling it would add a flag to every frame.
     let mut cluster = cluster(Plan { folds: true, ..Plan::calm() });
     let none = BTreeSet::new();
     let ids = ["a", "b"].map(|name| cluster.start_stocked(name, STOCK, &none, &none).expect("a start"));
@@ -54,7 +55,7 @@ fn costs_of_repair_are_those_that_were_counted() {
     let mut counts = BTreeMap::new();
     for (kind, kind_name) in [(Kind::Missed, "missed"), (Kind::Removed, "removed"), (Kind::Both, "both")] {
         for differences in [20, 2_000] {
-            let repairs = reconcile(STOCK, kind, differences).expect("they come to agree");
+            let repairs = reconcile(STOCK, kind, differences).expect("the replicas converge");
             assert!(repairs.beyond() <= 24 * differences, "{kind:?}: {repairs:?}");
             let name = |what: &str| format!("reconcile_100000_entries_{differences}_{kind_name}_{what}");
             counts.insert(name("round_trips"), repairs.rounds);

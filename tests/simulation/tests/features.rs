@@ -1,5 +1,6 @@
-//! All features at once, against the reference model in `src/features`. `DAYFLY_SEEDS` and
-//! `DAYFLY_FIRST_SEED` select the seeds, as in `random.rs`. `DAYFLY_TELL=1` prints every frame.
+//! Tests all features together against the reference model in `src/features`, and replays seeds
+//! that found bugs. `DAYFLY_SEEDS` sets the number of seeds and `DAYFLY_FIRST_SEED` the first one.
+//! `DAYFLY_TELL=1` prints every frame.
 
 use std::path::Path;
 

@@ -1,4 +1,5 @@
-//! Folding, judged by values: its hard cases one by one, writer ids and tokens, and all at random.
+//! Tests folding (garbage collection of dead writers) by checking the values that clients read.
+//! This file holds the shared harness for the edge cases, the writer id tests and the random test.
 
 mod cases;
 mod random;
@@ -31,7 +32,7 @@ struct World {
 }
 
 impl World {
-    /// With its founder.
+    /// Creates a cluster with one replica, and returns that replica's id too.
     fn new(seed: u64, plan: Plan) -> (Self, NodeId) {
         let mut world = Self { cluster: Cluster::new(seed, plan, &CoreMaker) };
         let first = world.start();
@@ -42,13 +43,14 @@ impl World {
         self.start_with(&[], 0)
     }
 
-    /// Starts a replica with this stored state, and a clock that is wrong by so much; waits until it is complete.
+    /// Starts a replica that loads the checkpoint `parts` and whose clock is `offset_ms` ahead.
+    /// Waits until it has bootstrapped.
     fn start_with(&mut self, parts: &[Vec<u8>], offset_ms: i64) -> NodeId {
         let config = config(&self.cluster.plan, &format!("r{}", self.cluster.nodes.len()), false);
         let id = self.cluster.start(config, offset_ms).expect("a start");
         parts.iter().for_each(|part| self.cluster.load(id, part).expect("a part"));
         self.beat(id);
-        self.until("a newcomer is complete", |world| world.cluster.node(id).serve_anyone);
+        self.until("the new replica has bootstrapped", |world| world.cluster.node(id).serve_anyone);
         id
     }
 
@@ -60,17 +62,18 @@ impl World {
         self.cluster.run_for(ms).expect("time passes");
     }
 
-    /// Stops right after the event that makes it true.
+    /// Runs events until `is_true` holds, stopping right after the event that made it true. `what`
+    /// describes the condition for the timeout message.
     #[track_caller]
     fn until(&mut self, what: &str, is_true: impl Fn(&Self) -> bool) {
         let end = self.cluster.now + 20 * RETENTION_MS;
         while !is_true(self) {
-            assert!(self.cluster.step(end).expect("an event"), "it never happens that {what}");
+            assert!(self.cluster.step(end).expect("an event"), "timed out waiting until {what}");
         }
     }
 
     fn store(&self, id: NodeId) -> &Store {
-        self.cluster.node(id).life.store().expect("the core can be looked into")
+        self.cluster.node(id).life.store().expect("a native replica exposes its store")
     }
 
     fn checkpoint(&mut self, id: NodeId) -> Vec<Vec<u8>> {
@@ -83,7 +86,8 @@ impl World {
         operate(&mut self.cluster, id, "n", COUNTER, Deed::Count(by));
     }
 
-    /// Each amount is counted by a replica that is killed then.
+    /// For each amount, starts a replica, adds the amount to the counter there, and kills the
+    /// replica.
     fn count_and_die(&mut self, amounts: impl IntoIterator<Item = i64>) {
         for by in amounts {
             let id = self.start();
@@ -99,15 +103,15 @@ impl World {
 
     fn send(&mut self, id: NodeId, mut request: Request, (name, text): (&str, &str)) -> Response {
         request.headers.extend((!text.is_empty()).then(|| (name.into(), text.into())));
-        self.cluster.ask(id, &request).expect("an answer")
+        self.cluster.ask(id, &request).expect("a response")
     }
 
-    /// Sends an operation on the counter, with a header.
+    /// Sends `action` for the counter `n`, with one extra header unless its value is empty.
     fn write(&mut self, id: NodeId, deed: Deed, header: (&str, &str)) -> Response {
         self.send(id, write_request(&[Operation { name: "n".into(), data_type: COUNTER, deed }]), header)
     }
 
-    /// The publish that fails tells the replica.
+    /// Disconnects a replica from the broker, and makes it publish so that it notices the failure.
     fn cut_off(&mut self, id: NodeId) {
         self.cluster.disconnect(id);
         self.beat(id);
@@ -115,7 +119,7 @@ impl World {
     }
 
     fn leave(&mut self, id: NodeId) {
-        self.cluster.leave(id).expect("a farewell");
+        self.cluster.leave(id).expect("a graceful shutdown");
         self.pass(100);
         self.cluster.kill(id);
     }
@@ -129,7 +133,7 @@ impl World {
         self.assert_value("n", COUNTER, expected);
     }
 
-    /// All that live come to equal roots, and read this.
+    /// Waits until all living replicas have converged, and asserts that each reads `expected`.
     #[track_caller]
     fn assert_value(&mut self, name: &str, data_type: DataType, expected: impl Into<Value>) {
         self.cluster.living().into_iter().for_each(|id| self.beat(id));

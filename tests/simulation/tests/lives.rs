@@ -1,4 +1,5 @@
-//! Replicas that live for a second or two on a busy machine. The platform lets the last one that has the whole database live.
+//! Tests that no confirmed write is lost when replicas live for only a second or two on an
+//! overloaded machine. The last replica with the complete database is never killed.
 
 use anyhow::{Result, ensure};
 use dayfly_simulation::cluster::{Cluster, Event};
@@ -8,9 +9,9 @@ use dayfly_simulation::plan::Plan;
 
 const SEEDS: u64 = 16;
 const REPLICAS: usize = 6;
-/// For how long clients write and replicas are killed.
+/// Duration of the phase in which clients write and replicas are killed.
 const STORM_MS: u64 = 10_000;
-/// The pause between two chances for a replica to be killed.
+/// Interval at which a random replica may be killed.
 const STEP_MS: u64 = 100;
 
 fn plan() -> Plan {
@@ -18,18 +19,19 @@ fn plan() -> Plan {
     plan.request_ms = 5;
     plan.deletes = true;
     plan.poll_ms = 400;
-    // A database of a few hundred entries comes in many pieces.
+    // Use small frames, so that bootstrapping a few hundred entries takes many of them.
     plan.config.frame_bytes = 4_096;
     plan.config.repair_bytes = 8_192;
     plan
 }
 
-/// Those that say that they have the whole database.
+/// Returns the awake replicas that report having finished bootstrapping.
 fn complete(cluster: &Cluster<'_>) -> Vec<NodeId> {
     cluster.in_phase(Phase::Awake).into_iter().filter(|id| cluster.node(*id).serve_anyone).collect()
 }
 
-/// Kills all but one that is complete; gives how many were started, and how many confirmed writes that one has.
+/// Runs one seed, then kills all replicas but a complete one and checks that it has every confirmed
+/// write. Returns the numbers of started replicas and of confirmed writes.
 fn live(seed: u64) -> Result<(usize, usize)> {
     let mut cluster = Cluster::new(seed, plan(), &CoreMaker);
     cluster.give_birth(true)?;
@@ -48,9 +50,9 @@ fn live(seed: u64) -> Result<(usize, usize)> {
     cluster.is_stormy = false;
     let left = complete(&cluster)[0];
     cluster.living().into_iter().filter(|id| *id != left).for_each(|id| cluster.kill(id));
-    // What is in its inbox is taken in.
+    // Let the surviving replica drain its inbox.
     cluster.run_for(10_000)?;
-    let witness = cluster.witness.as_ref().expect("the cluster is watched");
+    let witness = cluster.witness.as_ref().expect("the oracle is enabled");
     let confirmed: Vec<_> = witness.history.writes.iter().filter(|write| write.confirmed).collect();
     let lost = confirmed.iter().filter(|write| !write.is_known_to(witness.view(left.0))).count();
     ensure!(lost == 0, "of {} confirmed writes {lost} are lost", confirmed.len());

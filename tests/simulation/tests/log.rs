@@ -1,4 +1,5 @@
-//! The log: what brings the database back when all replicas are dead, and the snapshots that cover what it forgets.
+//! Tests the broker log, which restores the database after all replicas have died, and the
+//! snapshots that allow the log to be trimmed.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ use dayfly_simulation::types::Deed;
 use crate::{agree, cluster, join, operate, status, value};
 
 const LOG_BYTES: u64 = 16 << 20;
-/// How often an idle replica tells that it is awake.
+/// Interval at which an idle replica announces a new awake period.
 const BEAT_MS: u64 = 30_000;
 
 fn logging() -> Plan {
@@ -26,7 +27,7 @@ fn logging() -> Plan {
     plan
 }
 
-/// Adds so many elements, each in a frame of its own.
+/// Adds the elements to the set, one frame per element.
 fn add(cluster: &mut Cluster<'_>, id: NodeId, elements: std::ops::Range<u64>) {
     for element in elements {
         operate(cluster, id, "set", DataType::OrSet, Deed::Add(vec![element.to_string()]));
@@ -34,17 +35,18 @@ fn add(cluster: &mut Cluster<'_>, id: NodeId, elements: std::ops::Range<u64>) {
     }
 }
 
-/// How many elements a replica has.
+/// Returns the size of the set at a replica.
 fn count(cluster: &mut Cluster<'_>, id: NodeId) -> usize {
     value(cluster, id, "set", DataType::OrSet).as_array().map_or(0, Vec::len)
 }
 
-/// Pieces of snapshots that were published.
+/// Returns the number of captured snapshot frames.
 fn pieces(cluster: &Cluster<'_>) -> usize {
     cluster.published.iter().flatten().filter(|published| published.route == Route::Log).count()
 }
 
-/// Lets the log grow by enough for a snapshot; the mark travels with the next write.
+/// Pads the broker log so that a snapshot is due, and writes `element`, whose frame announces the
+/// new log size.
 fn fill(cluster: &mut Cluster<'_>, id: NodeId, element: u64) {
     cluster.fill_log();
     add(cluster, id, element..element + 1);
@@ -61,10 +63,10 @@ fn all_killed_are_brought_back_by_the_log() {
     operate(&mut cluster, first, "set", DataType::OrSet, Deed::Remove(vec!["3".into()]));
     operate(&mut cluster, second, "k", DataType::PnCounter, Deed::Count(-7));
     cluster.run_for(100).expect("a run");
-    cluster.fall().expect("all is kept");
+    cluster.fall().expect("no confirmed write is lost");
     let next = join(&mut cluster, "next", false);
     cluster.run_for(500).expect("a run");
-    assert_eq!(status(&mut cluster, next, "complete"), false, "it looks for somebody first");
+    assert_eq!(status(&mut cluster, next, "complete"), false, "the replica looks for peers first");
     agree(&mut cluster);
     assert_eq!(status(&mut cluster, next, "complete"), true);
     assert_eq!(count(&mut cluster, next), 39);
@@ -84,7 +86,7 @@ fn one_that_was_served_a_part_before_the_last_was_killed_reads_the_log() {
     let newcomer = join(&mut cluster, "newcomer", false);
     let until = cluster.now + 10_000;
     while count(&mut cluster, newcomer) == 0 {
-        assert!(cluster.step(until).expect("a step"), "it is being filled");
+        assert!(cluster.step(until).expect("a step"), "the replica is bootstrapping");
     }
     assert!(count(&mut cluster, newcomer) < 600, "it has all already");
     cluster.kill(server);
@@ -105,7 +107,7 @@ fn what_waited_for_the_combiner_is_brought_back_as_well() {
     agree(&mut cluster);
     operate(&mut cluster, first, "k", DataType::GCounter, Deed::Count(2));
     cluster.run_for(100).expect("a run");
-    cluster.fall().expect("all is kept");
+    cluster.fall().expect("no confirmed write is lost");
     assert!(cluster.mail_of_combiner().count() > 0, "it was confirmed, and not sent to everyone");
     let next = join(&mut cluster, "next", false);
     agree(&mut cluster);
@@ -130,7 +132,7 @@ fn a_snapshot_covers_what_the_log_forgot() {
     }
     assert!(cluster.broker.log.is_trimmed());
     assert_eq!(cluster.mail_of_combiner().count(), 0);
-    cluster.fall().expect("all is kept");
+    cluster.fall().expect("no confirmed write is lost");
     let next = join(&mut cluster, "next", false);
     agree(&mut cluster);
     assert_eq!(count(&mut cluster, next), 204);
@@ -143,14 +145,14 @@ fn what_idle_replicas_say_does_not_push_the_database_out_of_the_log() {
     agree(&mut cluster);
     add(&mut cluster, ids[0], 0..20);
     let mut lasts_ms = 0;
-    // Leases are prolonged by halves, as hosts do.
+    // Extend each awake period halfway through, as hosts do.
     while !cluster.broker.log.is_trimmed() {
         ids.iter().for_each(|id| drop(cluster.wake(*id, 2 * BEAT_MS).expect("a wake")));
         cluster.run_for(BEAT_MS).expect("a run");
         lasts_ms += BEAT_MS;
         assert!(lasts_ms < 60 * 24 * 3_600_000, "the log does not fill: {:?}", cluster.log_mark);
     }
-    cluster.fall().expect("all is kept");
+    cluster.fall().expect("no confirmed write is lost");
     let next = join(&mut cluster, "next", false);
     agree(&mut cluster);
     assert_eq!(count(&mut cluster, next), 20);
@@ -166,7 +168,8 @@ fn a_combiner_killed_in_the_midst_of_a_snapshot_has_a_successor_that_writes_it()
     });
     add(&mut cluster, ids[1], 0..600);
     cluster.run_for(1_000).expect("a run");
-    // The broker is slow to confirm, so pieces wait for each other.
+    // Slow confirmations stretch out the snapshot, so that the combiner can be killed partway
+    // through it.
     cluster.plan.confirm_ms = 500;
     cluster.tap();
     fill(&mut cluster, ids[1], 600);
@@ -186,9 +189,9 @@ fn a_combiner_killed_in_the_midst_of_a_snapshot_has_a_successor_that_writes_it()
         .collect();
     assert_eq!(writers, BTreeSet::from([ids[0], ids[1]]));
     let all = pieces(&cluster) - begun;
-    assert!(begun < all, "{begun} pieces before it was killed, {all} after: it was not in the midst");
+    assert!(begun < all, "{begun} pieces before it was killed, {all} after: the snapshot was not interrupted");
     assert_eq!(cluster.mail_of_combiner().count(), 0);
-    // The snapshot of the successor alone is all that there was.
+    // The successor's snapshot alone must contain the whole database.
     let pieces = cluster.tapped().into_iter().filter(|(published, _)| published.from == ids[1]);
     let bodies: Vec<Vec<u8>> = pieces
         .filter(|(published, _)| published.route == Route::Log)
@@ -205,19 +208,19 @@ fn a_combiner_killed_in_the_midst_of_a_snapshot_has_a_successor_that_writes_it()
     assert_eq!(count(&mut cluster, reader), 601);
 }
 
-/// The broker loses all that it has, while every replica is frozen.
+/// Replaces the broker with an empty one. Call this while all replicas are suspended.
 fn lose_disk(cluster: &mut Cluster<'_>) {
     cluster.run_for(1_000).expect("a run");
     cluster.broker = dayfly_host::memory_broker::Broker::new(cluster.broker.bounds.clone());
 }
 
-/// Wakes a replica whose host finds its inbox gone.
+/// Wakes a replica and makes it verify the log, as a host does on finding that its inbox is gone.
 fn wake_in_doubt(cluster: &mut Cluster<'_>, id: NodeId) {
     cluster.wake(id, crate::LEASE_MS).expect("a wake");
     cluster.call_core(id, Replica::doubt_log).expect("a call");
 }
 
-/// How many elements a replica has that starts after all have died.
+/// Kills all replicas, and returns the size of the set that a new replica restores from the log.
 fn count_in_log(cluster: &mut Cluster<'_>) -> usize {
     cluster.living().into_iter().for_each(|id| cluster.kill(id));
     let next = join(cluster, "next", false);
@@ -235,7 +238,7 @@ fn a_lost_log_is_filled_though_the_combiner_is_a_newcomer_that_lacks_the_databas
     let newcomer = join(&mut cluster, "newcomer", false);
     cluster.run_for(5_000).expect("a run");
     add(&mut cluster, newcomer, 200..201);
-    // The newcomer cannot ask for what it lacks.
+    // Block the new replica's repair requests, so that it cannot fetch the missing data.
     cluster.gate =
         Some(Box::new(move |id, frame| id != newcomer || !matches!(frame.route, Route::One(_) | Route::Anyone)));
     wake_in_doubt(&mut cluster, old);
@@ -305,13 +308,14 @@ fn a_piece_that_the_broker_refused_is_written_again() {
         assert!(cluster.log_mark.bytes < LOG_BYTES / 4, "round {round}: {:?}", cluster.log_mark);
     }
     assert!(cluster.broker.log.is_trimmed());
-    cluster.fall().expect("all is kept");
+    cluster.fall().expect("no confirmed write is lost");
     let next = join(&mut cluster, "next", false);
     agree(&mut cluster);
     assert_eq!(count(&mut cluster, next), 304);
 }
 
-/// A newcomer that will read a log of 100 elements message by message, since nobody else is left.
+/// Returns a cluster whose only replica is new and must replay a log of 100 elements, one frame at
+/// a time.
 fn reader_of_many_pieces() -> (Cluster<'static>, NodeId) {
     let mut plan = logging();
     plan.batch = 1;
@@ -320,7 +324,7 @@ fn reader_of_many_pieces() -> (Cluster<'static>, NodeId) {
     agree(&mut cluster);
     add(&mut cluster, first, 0..100);
     cluster.run_for(1_000).expect("a run");
-    cluster.fall().expect("all is kept");
+    cluster.fall().expect("no confirmed write is lost");
     let next = join(&mut cluster, "next", false);
     (cluster, next)
 }
@@ -340,7 +344,8 @@ fn a_reader_frozen_in_the_midst_of_the_log_begins_it_anew() {
     assert_eq!(count(&mut cluster, next), 100);
 }
 
-/// Others compare themselves with nobody that says that it is loading.
+/// Peers do not compare states with a replica whose state digest says that it is still loading, so
+/// it must announce a real digest after the replay.
 #[test]
 fn who_has_read_the_log_in_pieces_says_that_it_is_done() {
     let (mut cluster, next) = reader_of_many_pieces();

@@ -1,4 +1,5 @@
-//! Simulations of whole clusters in virtual time: random ones from a seed, and directed ones for each promise.
+//! Simulation tests of whole clusters in virtual time: seeded random runs, and directed tests for
+//! individual guarantees. This file holds their shared helpers.
 
 mod bootstrap;
 mod clocks;
@@ -30,15 +31,16 @@ use dayfly_simulation::stock::Stock;
 use dayfly_simulation::types::{Deed, Operation};
 use serde_json::Value;
 
-/// Longer than any test here lasts.
+/// An awake period that is long enough to outlast the tests that use it.
 const LEASE_MS: u64 = 3_000_000;
 
-/// A cluster without faults but those that a test makes.
+/// Creates an empty cluster of native replicas, with a fixed seed.
 fn cluster(plan: Plan) -> Cluster<'static> {
     Cluster::new(1, plan, &CoreMaker)
 }
 
-/// A configuration with this name, of a founder or a newcomer.
+/// Returns the plan's configuration for a replica called `name`. A founder does not wait to
+/// bootstrap from peers.
 fn config(plan: &Plan, name: &str, founds: bool) -> Config {
     let mut config = plan.config.clone();
     config.name = Some(name.to_owned());
@@ -48,7 +50,7 @@ fn config(plan: &Plan, name: &str, founds: bool) -> Config {
     config
 }
 
-/// Starts and wakes a replica.
+/// Starts a replica and wakes it for `AWAKE_MS`.
 fn join(cluster: &mut Cluster<'_>, name: &str, founds: bool) -> NodeId {
     let config = config(&cluster.plan, name, founds);
     let id = cluster.start(config, 0).expect("a start");
@@ -56,7 +58,7 @@ fn join(cluster: &mut Cluster<'_>, name: &str, founds: bool) -> NodeId {
     id
 }
 
-/// Starts a replica that founds the cluster with this state, and does not wake it.
+/// Starts a founding replica preloaded with `set`, without waking it.
 fn stocked(
     cluster: &mut Cluster<'_>,
     name: &str,
@@ -67,7 +69,7 @@ fn stocked(
     cluster.start_stocked(name, stock, unseen, gone).expect("a start")
 }
 
-/// Sends an operation; it must succeed.
+/// Sends one write to a replica and asserts that it succeeds.
 fn operate(cluster: &mut Cluster<'_>, id: NodeId, name: &str, data_type: DataType, deed: Deed) -> Response {
     let operations = [Operation { name: name.into(), data_type, deed }];
     let (response, _) = cluster.operate(id, &write_request(&operations), &operations).expect("an operation");
@@ -75,21 +77,21 @@ fn operate(cluster: &mut Cluster<'_>, id: NodeId, name: &str, data_type: DataTyp
     response
 }
 
-/// The value of a key, or null.
+/// Reads the value of a key at a replica. Returns `null` if the key does not exist.
 fn value(cluster: &mut Cluster<'_>, id: NodeId, name: &str, data_type: DataType) -> Value {
     let response = cluster.ask(id, &read_request(name, data_type)).expect("a read");
-    let body: Value = serde_json::from_slice(&response.body).expect("an answer is JSON");
+    let body: Value = serde_json::from_slice(&response.body).expect("the response is JSON");
     body["value"].clone()
 }
 
-/// A member of `/v1/status`.
+/// Returns one field of a replica's `/v1/status` response.
 fn status(cluster: &mut Cluster<'_>, id: NodeId, member: &str) -> Value {
     let response = cluster.ask(id, &get_request("/v1/status")).expect("a status");
     let body: Value = serde_json::from_slice(&response.body).expect("the status is JSON");
     body[member].clone()
 }
 
-/// The state in which a replica shows a member; none: it does not show it.
+/// Returns the state in which a replica lists the member `name`, or `None` if it is not listed.
 fn shown(cluster: &mut Cluster<'_>, id: NodeId, name: &str) -> Option<String> {
     let response = cluster.ask(id, &get_request("/v1/members")).expect("the members");
     let body: Value = serde_json::from_slice(&response.body).expect("the members are JSON");
@@ -98,7 +100,7 @@ fn shown(cluster: &mut Cluster<'_>, id: NodeId, name: &str) -> Option<String> {
     Some(member["state"].as_str().expect("a state is a text").to_owned())
 }
 
-/// Runs until all replicas agree and are quiet; gives how long that took, in milliseconds.
+/// Runs until all replicas have converged and are quiet. Returns the elapsed milliseconds.
 fn agree(cluster: &mut Cluster<'_>) -> u64 {
-    cluster.calm_down().expect("all come to agree")
+    cluster.calm_down().expect("the replicas converge")
 }

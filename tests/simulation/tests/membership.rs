@@ -1,4 +1,5 @@
-//! Who is awake, dormant and gone, as everybody can tell from what was announced.
+//! Tests that replicas list members as awake, dormant or gone according to the announced awake
+//! periods.
 
 use dayfly_core::frame::{Body, Frame};
 use dayfly_core::http::Request;
@@ -13,7 +14,8 @@ const RETENTION_MS: u64 = 60_000;
 const SKEW_MS: u64 = 2_000;
 const LEASE_MS: u64 = 10_000;
 
-/// Two replicas awake for long, and `sleeper`, which is frozen in the midst of an awake period of ten seconds.
+/// Starts two replicas that stay awake, and a third, `sleeper`, with an awake period of ten
+/// seconds.
 fn sleeping() -> (Cluster<'static>, [NodeId; 2], NodeId) {
     let mut plan = Plan::calm();
     plan.config.retention_ms = RETENTION_MS;
@@ -28,7 +30,7 @@ fn sleeping() -> (Cluster<'static>, [NodeId; 2], NodeId) {
     (cluster, ids, sleeper)
 }
 
-/// All frames that one node has published.
+/// Returns the captured frames that one node has published.
 fn published(cluster: &Cluster<'_>, id: NodeId) -> Vec<Vec<u8>> {
     let frames = cluster.published.iter().flatten();
     frames.filter(|frame| frame.from == id).map(|frame| frame.body.to_vec()).collect()
@@ -63,7 +65,8 @@ fn a_frozen_replica_is_awake_then_dormant_then_dropped_to_the_millisecond() {
 fn old_gossip_does_not_bring_back_who_is_gone() {
     let (mut cluster, ids, sleeper) = sleeping();
     let mut gossip = published(&cluster, sleeper);
-    // A newcomer asks for the members while the sleeper is one.
+    // A new replica requests the member list while it still includes the sleeper, so the list is
+    // captured too.
     join(&mut cluster, "three", false);
     agree(&mut cluster);
     let lists = cluster.tapped().into_iter().filter(|(_, frame)| matches!(frame.body, Body::Members(_)));
@@ -73,7 +76,7 @@ fn old_gossip_does_not_bring_back_who_is_gone() {
         _ => frame.sender.name == "sleeper",
     };
     let decoded = gossip.iter().map(|body| Frame::decode(body, "simulated").expect("frames decode"));
-    assert!(decoded.filter(mentions).count() >= 2, "the gossip tells of the sleeper");
+    assert!(decoded.filter(mentions).count() >= 2, "the gossip mentions the sleeper");
     cluster.kill(sleeper);
     cluster.run_for(LEASE_MS + RETENTION_MS + SKEW_MS + 1).expect("a run");
     assert_eq!(states(&mut cluster, ids, "sleeper"), all(None));
@@ -81,11 +84,11 @@ fn old_gossip_does_not_bring_back_who_is_gone() {
         cluster.receive(id, &gossip).expect("a receive");
     }
     assert_eq!(states(&mut cluster, ids, "sleeper"), all(None), "it was resurrected");
-    // Nor once the table has been cleaned up.
+    // Old gossip must not restore the member after its record has been purged either.
     cluster.run_for(30_000).expect("a run");
     for id in ids {
         cluster.receive(id, &gossip).expect("a receive");
-        assert_eq!(status(&mut cluster, id, "members"), 3, "it takes room again");
+        assert_eq!(status(&mut cluster, id, "members"), 3, "the member's record was recreated");
     }
     assert_eq!(states(&mut cluster, ids, "sleeper"), all(None), "it was resurrected");
 }
@@ -94,7 +97,7 @@ fn old_gossip_does_not_bring_back_who_is_gone() {
 fn a_replica_that_left_stays_gone_whatever_old_gossip_says() {
     let (mut cluster, ids, sleeper) = sleeping();
     let gossip = published(&cluster, sleeper);
-    cluster.leave(sleeper).expect("a farewell");
+    cluster.leave(sleeper).expect("a graceful shutdown");
     cluster.run_for(100).expect("a run");
     assert_eq!(states(&mut cluster, ids, "sleeper"), all(Some("gone")));
     for id in ids {
@@ -126,7 +129,7 @@ fn a_replica_thawed_within_the_retention_was_never_dropped_and_is_awake_again() 
 fn the_next_life_of_a_name_takes_the_place_of_the_last() {
     let (mut cluster, ids, sleeper) = sleeping();
     let gossip = published(&cluster, sleeper);
-    cluster.leave(sleeper).expect("a farewell");
+    cluster.leave(sleeper).expect("a graceful shutdown");
     cluster.run_for(100).expect("a run");
     cluster.kill(sleeper);
     let config = config(&cluster.plan, "sleeper", false);

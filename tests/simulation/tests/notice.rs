@@ -1,4 +1,4 @@
-//! How a replica notices that it missed something.
+//! Tests that a replica detects lost frames and repairs them with little traffic.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -19,7 +19,7 @@ use dayfly_simulation::types::{Deed, Operation};
 
 use crate::{agree, cluster, join, operate, status, value};
 
-/// Two replicas that agree.
+/// Starts two converged replicas and begins capturing frames.
 fn pair(plan: Plan) -> (Cluster<'static>, NodeId, NodeId) {
     let mut cluster = cluster(plan);
     let first = join(&mut cluster, "first", true);
@@ -29,7 +29,7 @@ fn pair(plan: Plan) -> (Cluster<'static>, NodeId, NodeId) {
     (cluster, first, second)
 }
 
-/// Loses the writes with these numbers on their way to an inbox.
+/// Drops the deltas addressed to the inbox `to` whose zero-based positions are in `numbers`.
 fn lose_deltas(cluster: &mut Cluster<'_>, to: &'static str, numbers: &'static [usize]) {
     let name = cluster.plan.config.cluster.clone();
     let mut count = 0;
@@ -56,7 +56,8 @@ fn a_lost_last_frame_is_noticed_by_the_closing_beat() {
     assert_eq!(value(&mut cluster, second, "k", DataType::GCounter), 2);
     let took_ms = agree(&mut cluster);
     assert_eq!(value(&mut cluster, second, "k", DataType::GCounter), 3);
-    // Half a second until the beat, up to a second and a quarter until it is looked into, half a second until the root of now is told.
+    // At most 500 ms until the heartbeat, 1,250 ms until repair starts, and 500 ms until the new
+    // state digest is announced.
     assert!((400..=2_350).contains(&took_ms), "it took {took_ms} ms");
     let repairs = cluster.repairs(None);
     assert_eq!((repairs.asks, repairs.answers), (1, 1));
@@ -100,7 +101,8 @@ fn one_that_lost_a_frame_asks_the_one_that_has_it_though_others_agree_with_it() 
     }));
     count(&mut cluster, first);
     cluster.filter = None;
-    // Agreeing with each other, second and third hear each other after the closing beat of the first.
+    // Make the second and third replica exchange their equal state digests just after the first
+    // one's closing heartbeat.
     cluster.run_for(480).expect("a run");
     for id in [second, third] {
         cluster.wake(id, crate::LEASE_MS).expect("a wake");
@@ -111,7 +113,8 @@ fn one_that_lost_a_frame_asks_the_one_that_has_it_though_others_agree_with_it() 
     }
 }
 
-/// A founder, and a newcomer that nobody can fill in its first 800 ms; what it writes meanwhile does not get to the founder.
+/// Starts a founder, and a second replica that cannot bootstrap during its first 800 ms. The second
+/// replica makes a write whose delta never reaches the founder.
 fn late_newcomer() -> (Cluster<'static>, NodeId, NodeId) {
     let mut cluster = cluster(Plan::calm());
     let founder = join(&mut cluster, "founder", true);
@@ -142,7 +145,7 @@ fn what_a_newcomer_wrote_before_it_was_complete_is_noticed_once_it_is() {
     let (mut cluster, founder, newcomer) = late_newcomer();
     let until = cluster.now + 2_000;
     while !cluster.node(newcomer).serve_anyone {
-        assert!(cluster.step(until).expect("a step"), "it is filled");
+        assert!(cluster.step(until).expect("a step"), "the new replica has bootstrapped");
     }
     agree(&mut cluster);
     assert_eq!(value(&mut cluster, founder, "lost", DataType::GCounter), 1);
@@ -151,7 +154,7 @@ fn what_a_newcomer_wrote_before_it_was_complete_is_noticed_once_it_is() {
 #[test]
 fn a_frame_sent_again_is_not_taken_for_the_present_state() {
     let (mut cluster, founder, newcomer) = late_newcomer();
-    // This write fails as long as it is not let through.
+    // Fail the new replica's deltas until `is_open` is set.
     let is_open = Rc::new(RefCell::new(false));
     let (gate, name) = (is_open.clone(), cluster.plan.config.cluster.clone());
     cluster.gate = Some(Box::new(move |from, frame| {
@@ -161,9 +164,10 @@ fn a_frame_sent_again_is_not_taken_for_the_present_state() {
     operate(&mut cluster, newcomer, "failed", DataType::GCounter, Deed::Count(1));
     let until = cluster.now + 2_000;
     while !cluster.node(newcomer).serve_anyone {
-        assert!(cluster.step(until).expect("a step"), "it is filled");
+        assert!(cluster.step(until).expect("a step"), "the new replica has bootstrapped");
     }
-    // The founder hears that the newcomer, now complete, knows more, and then gets the frame, which is older than that.
+    // The founder first learns that the new replica is complete and has more data. Only then does
+    // it receive the retransmitted frame, whose header is outdated.
     cluster.run_for(100).expect("a run");
     assert!(!cluster.node(founder).quiet, "it has noticed");
     cluster.filter = None;
@@ -176,7 +180,7 @@ fn a_frame_sent_again_is_not_taken_for_the_present_state() {
     cluster.run_for(600).expect("a run");
     let to_all = cluster.tapped().into_iter().filter(|(published, _)| published.route == Route::Everyone);
     let (_, last) = to_all.filter(|(published, _)| published.from == newcomer).last().expect("it was sent again");
-    assert!(last.complete, "the last that everybody heard of the newcomer is older than its being complete");
+    assert!(last.complete, "the new replica's last broadcast must report it as complete");
     agree(&mut cluster);
     for (id, name) in [(founder, "lost"), (founder, "failed"), (newcomer, "failed")] {
         assert_eq!(value(&mut cluster, id, name, DataType::GCounter), 1, "{name}");
@@ -213,7 +217,8 @@ fn a_confirmed_write_is_whole_though_the_frame_after_it_is_lost() {
     let writer = join(&mut cluster, "writer", true);
     let reader = join(&mut cluster, "reader", false);
     agree(&mut cluster);
-    // Goes out at once; what follows within a second shares a frame.
+    // The first write is published immediately. Writes within the next second are batched into one
+    // frame.
     operate(&mut cluster, writer, "other", DataType::GCounter, Deed::Count(1));
     operate(&mut cluster, writer, "k", DataType::GCounter, Deed::Count(2));
     let batch = [
@@ -226,7 +231,8 @@ fn a_confirmed_write_is_whole_though_the_frame_after_it_is_lost() {
     ];
     let (response, _) = cluster.operate(writer, &write_request(&batch), &batch).expect("a batch");
     assert_eq!(response.status, 200);
-    // The frame that the first count waits for is out; the batch's own is not.
+    // The frame with the first increment of `k` has been published, but the frame with the batch
+    // has not.
     cluster.run_for(100).expect("a run");
     cluster.kill(writer);
     agree(&mut cluster);
@@ -239,7 +245,7 @@ fn a_write_goes_out_before_repair_tells_of_it() {
     plan.config.burst_ms = 1_000;
     let (mut cluster, first, second) = pair(plan);
     count(&mut cluster, first);
-    // This one waits for its burst.
+    // This second write is held back for the next write batch.
     count(&mut cluster, first);
     cluster.tap();
     let want = Want::All { ranges: Ranges::all(), members: false };
@@ -283,7 +289,8 @@ fn those_who_missed_different_frames_are_soon_done() {
         cluster.run_for(7).expect("a run");
     }
     cluster.plan.quieten();
-    // Each has told a root that no other ever had. None asks all of them in turn.
+    // Each replica has announced a state digest that no other replica ever had. Convergence must
+    // not require querying all of them in turn.
     let took_ms = agree(&mut cluster);
     assert!(took_ms < 2_500, "it took {took_ms} ms");
 }

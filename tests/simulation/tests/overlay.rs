@@ -1,4 +1,5 @@
-//! Overlays: replicas speak to their neighbours along a spanning tree, which mends itself.
+//! Tests overlays, in which replicas send deltas to their neighbours along a self-healing spanning
+//! tree instead of broadcasting them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,10 +14,10 @@ use dayfly_simulation::types::Deed;
 use crate::{agree, cluster, config, join, operate, shown, value};
 
 const INTERVAL_MS: u32 = 100;
-/// Longer than it takes to notice that a neighbour is silent (20 intervals), and to mend the tree.
+/// Long enough to detect a silent neighbour (20 intervals) and rebuild the tree.
 const MENDED_MS: u64 = 60 * INTERVAL_MS as u64;
 
-/// A ring of so many that agree, each linked to so many next to it on either side.
+/// Starts a converged ring of `count` replicas, each linked to `reach` neighbours on either side.
 fn ring(count: usize, reach: usize) -> (Cluster<'static>, Vec<NodeId>) {
     let mut plan = Plan::calm();
     plan.overlay_ms = Some(INTERVAL_MS);
@@ -42,7 +43,7 @@ fn link(cluster: &mut Cluster<'_>, ids: &[NodeId], reach: usize) {
     }
 }
 
-/// Each writes; elements differ.
+/// Adds a distinct element to the set at each of the given replicas.
 fn all_write(cluster: &mut Cluster<'_>, ids: &[NodeId], round: usize) {
     for id in ids {
         let element = format!("\"{}-{round}\"", id.0);
@@ -54,7 +55,8 @@ fn elements(cluster: &mut Cluster<'_>, id: NodeId) -> usize {
     value(cluster, id, "set", DataType::GSet).as_array().map_or(0, Vec::len)
 }
 
-/// How often each live dot was published along links, and how many requests for repair there were. All goes to neighbours.
+/// Returns the number of entries in captured overlay frames, and the number of repair requests.
+/// Asserts that no frame was broadcast.
 fn told(cluster: &Cluster<'_>) -> (usize, usize) {
     let (mut elements, mut asks) = (0, 0);
     for (published, frame) in cluster.tapped() {
@@ -81,10 +83,10 @@ fn nobody_is_told_anything_twice() {
     agree(&mut cluster);
     cluster.run_for(MENDED_MS).expect("a run");
     assert_eq!(elements(&mut cluster, ids[7]), 20 * COUNT);
-    // Each element once along each of the tree's links, of which there is one fewer than there are replicas.
+    // Each element crosses each of the tree's `COUNT - 1` edges exactly once.
     assert_eq!(told(&cluster), (20 * COUNT * (COUNT - 1), 0), "elements and requests for repair");
-    let silent_ms = cluster.tapped().iter().map(|(published, _)| published.at).max().expect("something was said");
-    assert!(cluster.now - silent_ms < 1_000, "signs of life go on");
+    let silent_ms = cluster.tapped().iter().map(|(published, _)| published.at).max().expect("frames were sent");
+    assert!(cluster.now - silent_ms < 1_000, "heartbeats continue");
 }
 
 #[test]
@@ -92,7 +94,7 @@ fn a_write_is_confirmed_within_an_interval_and_seen_by_all_within_one_for_each_l
     let (mut cluster, ids) = ring(7, 1);
     operate(&mut cluster, ids[3], "k", DataType::GCounter, Deed::Count(1));
     cluster.run_for(u64::from(INTERVAL_MS) + 10).expect("a run");
-    let witness = cluster.witness.as_ref().expect("it is watched");
+    let witness = cluster.witness.as_ref().expect("the oracle is enabled");
     assert!(witness.history.writes.last().is_some_and(|write| write.confirmed), "an interval is over");
     cluster.run_for(6 * u64::from(INTERVAL_MS)).expect("a run");
     for id in ids {
@@ -116,7 +118,8 @@ fn without_a_neighbour_that_lives_a_write_is_confirmed_all_the_same() {
     assert_eq!(value(&mut cluster, second, "k", DataType::GCounter), 1);
 }
 
-/// Kills or freezes one, the root or another, while all write; the others agree and are linked again without repair in the end.
+/// Kills or freezes replica `victim` (0 is the tree's root) during writes. Checks that the others
+/// converge, and then propagate new writes without repair.
 fn without_one(victim: usize, is_killed: bool) {
     const COUNT: usize = 9;
     let (mut cluster, ids) = ring(COUNT, 2);
@@ -226,7 +229,7 @@ fn two_halves_that_were_parted_come_together() {
 fn members_are_known_beyond_the_neighbours_and_farewells_are_heard() {
     let (mut cluster, ids) = ring(7, 1);
     assert_eq!(shown(&mut cluster, ids[0], &name(3)).as_deref(), Some("awake"));
-    cluster.leave(ids[3]).expect("a farewell");
+    cluster.leave(ids[3]).expect("a graceful shutdown");
     cluster.run_for(MENDED_MS).expect("a run");
     assert_eq!(shown(&mut cluster, ids[0], &name(3)).as_deref(), Some("gone"));
 }
@@ -263,7 +266,7 @@ fn an_overlay_that_is_begun_anew_is_heard() {
     all_write(&mut cluster, &ids, 1);
     cluster.run_for(MENDED_MS).expect("a run");
     agree(&mut cluster);
-    assert_eq!(told(&cluster), (3 * 2, 0), "nothing that it says is taken for something late");
+    assert_eq!(told(&cluster), (3 * 2, 0), "no frame of the restarted overlay is discarded as stale");
 }
 
 #[test]
@@ -286,7 +289,7 @@ fn neighbours_out_of_bounds_are_refused_and_change_nothing() {
     cluster.tap();
     all_write(&mut cluster, &ids, 0);
     cluster.run_for(MENDED_MS).expect("a run");
-    assert_eq!(told(&cluster), (3 * 2, 0), "its neighbours are those of before");
+    assert_eq!(told(&cluster), (3 * 2, 0), "the neighbours are unchanged");
 
     let mut plan = Plan::calm();
     plan.config.log_bytes = 16 << 20;

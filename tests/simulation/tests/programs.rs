@@ -1,5 +1,5 @@
-//! Bounded counters, triggers and TTLs, judged by what clients and called hosts see: the hard cases
-//! one by one, and all at random.
+//! Tests bounded counters, triggers and TTLs by what clients and webhook receivers observe. This
+//! file holds the shared harness for the edge cases and the random test.
 
 mod expiry;
 mod leases;
@@ -20,9 +20,9 @@ use serde_json::{Value, json};
 
 use crate::config;
 
-/// The hosts that triggers may call.
+/// The allowlist of hosts for trigger calls.
 const HOSTS: &str = "hooks.example,other.example";
-/// After this time a lease is over, and so is the awake period that a stopped replica has announced.
+/// Time after which a counter lease has expired, as has the awake period of a stopped replica.
 const OVER_MS: u64 = 15_000;
 
 fn plan() -> Plan {
@@ -31,30 +31,31 @@ fn plan() -> Plan {
     plan
 }
 
-/// Names a request.
+/// Identifies a request sent through the harness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Ticket(u64);
 
-/// A request that its host holds back, as `wit/leases.wit` says.
+/// A request that the host holds while it waits for a counter lease (see `wit/leases.wit`).
 struct Held {
     node: NodeId,
     request: Request,
-    /// The node's `tick_order`, which changes with each call, when it was asked last.
+    /// The node's `timer_generation` when the request was last sent. Every call into the node
+    /// changes it, which signals that the request should be sent again.
     asked: u64,
 }
 
-/// A cluster with what hosts do for leases and calls.
+/// A simulated cluster whose hosts also hold requests for counter leases and collect trigger calls.
 struct World {
     cluster: Cluster<'static>,
     tickets: u64,
     held: BTreeMap<Ticket, Held>,
     answers: BTreeMap<Ticket, Response>,
-    /// The calls that hosts have begun, and that the test has not taken.
+    /// Trigger calls that replicas have started and the test has not handled yet.
     calls: Vec<(NodeId, Call)>,
 }
 
 impl World {
-    /// With so many replicas. The first is the combiner.
+    /// Creates a cluster of `N` replicas. The first one is the combiner.
     fn new<const N: usize>(seed: u64, plan: Plan) -> (Self, [NodeId; N]) {
         let cluster = Cluster::new(seed, plan, &CoreMaker);
         let mut world =
@@ -83,7 +84,8 @@ impl World {
         self.cluster.thaw(id).expect("a thaw");
     }
 
-    /// Lets one event happen, and has hosts do what follows from it.
+    /// Runs one event, then resends held requests and collects trigger calls as a host would.
+    /// Returns `false` if no event was due by `until`.
     fn step(&mut self, until: u64) -> bool {
         let has_happened = self.cluster.step(until).expect("an event");
         let is_due = |_: &Ticket, held: &mut Held| {
@@ -93,7 +95,7 @@ impl World {
         for (ticket, held) in self.held.extract_if(.., is_due).collect::<Vec<_>>() {
             self.ask(ticket, held.node, held.request);
         }
-        // The repetition of one request is no reason for a host to repeat another.
+        // Resending one held request must not cause another to be resent.
         for held in self.held.values_mut().filter(|held| self.cluster.node(held.node).phase == Phase::Awake) {
             held.asked = self.cluster.node(held.node).tick_order;
         }
@@ -109,12 +111,13 @@ impl World {
         while self.step(until) {}
     }
 
-    /// Stops right after the event that makes it true.
+    /// Runs events until `is_true` holds, stopping right after the event that made it true. `what`
+    /// describes the condition for the timeout message.
     #[track_caller]
     fn until(&mut self, what: &str, is_true: impl Fn(&Self) -> bool) {
         let end = self.cluster.now + 600_000;
         while !is_true(self) {
-            assert!(self.step(end), "it never happens that {what}");
+            assert!(self.step(end), "timed out waiting until {what}");
         }
     }
 
@@ -125,7 +128,7 @@ impl World {
     }
 
     fn ask(&mut self, ticket: Ticket, node: NodeId, mut request: Request) {
-        let response = self.cluster.ask(node, &request).expect("an answer");
+        let response = self.cluster.ask(node, &request).expect("a response");
         request.headers.retain(|(name, _)| name != "dayfly-lease");
         if let Some(lease) = header(&response, "dayfly-lease") {
             request.headers.push(("dayfly-lease".into(), lease.into()));
@@ -134,16 +137,16 @@ impl World {
         } else {
             let (sent, answer) = (String::from_utf8_lossy(&request.body), String::from_utf8_lossy(&response.body));
             self.cluster.tell(|| {
-                format!("r{} answers {} {sent:.200} {:?} with {answer:.200}", node.0, request.path, request.headers)
+                format!("r{} responds to {} {sent:.200} {:?} with {answer:.200}", node.0, request.path, request.headers)
             });
             self.answers.insert(ticket, response);
         }
     }
 
-    /// Waits for an answer, and gives its status.
+    /// Waits for the response to a request and returns its HTTP status.
     #[track_caller]
     fn status_of(&mut self, ticket: Ticket) -> u16 {
-        self.until("a request is answered", |world| world.answers.contains_key(&ticket));
+        self.until("a response arrives", |world| world.answers.contains_key(&ticket));
         self.answers.remove(&ticket).expect("it is there").status
     }
 
@@ -151,20 +154,20 @@ impl World {
     fn write(&mut self, node: NodeId, request: Request) {
         let ticket = self.send(node, request);
         let status = self.status_of(ticket);
-        assert!(status < 300, "r{} answers {status}", node.0);
+        assert!(status < 300, "r{} responds with {status}", node.0);
     }
 
     fn read(&mut self, node: NodeId, path: &str) -> Value {
-        serde_json::from_slice(&self.cluster.ask(node, &get_request(path)).expect("an answer").body).expect("JSON")
+        serde_json::from_slice(&self.cluster.ask(node, &get_request(path)).expect("a response").body).expect("JSON")
     }
 
-    /// The value of a bounded counter, and how much of it is locked.
+    /// Returns the value of a bounded counter and the amount that is locked by counter leases.
     fn stock(&mut self, node: NodeId, name: &str) -> [i64; 2] {
         let body = self.read(node, &format!("/v1/data/bcounter/{name}"));
         ["value", "locked"].map(|member| body[member].as_i64().unwrap_or(0))
     }
 
-    /// The value of a `gcounter`.
+    /// Returns the value of a `gcounter`, or 0 if it does not exist.
     fn count(&mut self, node: NodeId, name: &str) -> u64 {
         self.read(node, &format!("/v1/data/gcounter/{name}"))["value"].as_u64().unwrap_or(0)
     }
@@ -173,7 +176,7 @@ impl World {
         self.cluster.call_core(node, |replica, turn| replica.settle_call(call.id, outcome, turn)).expect("an outcome");
     }
 
-    /// Writes more than an inbox holds.
+    /// Writes enough data to overflow the inbox of any replica that is not consuming it.
     fn flood(&mut self, node: NodeId) {
         for _ in 0..24 {
             self.write(node, request("POST", "/v1/data/lwwregister/large", &json!({ "set": "x".repeat(50_000) })));
@@ -186,7 +189,7 @@ fn request(method: &str, path: &str, body: &Value) -> Request {
     Request { method: method.into(), path: path.into(), body: body.to_string().into_bytes(), ..Request::default() }
 }
 
-/// An increment, or a decrement if it is negative, as an operation of a batch.
+/// Builds a batch operation that adds `by` to a counter. A negative amount is a decrement.
 fn change(data_type: &str, name: &str, by: i64) -> Value {
     json!({ "type": data_type, "key": name, if by < 0 { "decrement" } else { "increment" }: by.abs() })
 }
@@ -200,7 +203,7 @@ fn keyed(mut request: Request, key: &str) -> Request {
     request
 }
 
-/// Defines a trigger on the `gcounter` `n`.
+/// Builds the request that defines a trigger, which fires when the `gcounter` `n` reaches `until`.
 fn define(name: &str, until: u64, (kind, action): (&str, Value)) -> Request {
     let definition = json!({ "when": { "type": "gcounter", "key": "n", "until": until }, kind: action });
     request("PUT", &format!("/v1/triggers/{name}"), &definition)
@@ -214,18 +217,18 @@ fn header_of<'c>(call: &'c Call, name: &str) -> Option<&'c str> {
     call.headers.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
 }
 
-/// What befalls a replica in the midst of a protocol.
+/// A fault that can hit a replica at any step of a protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
-    /// It stops, and the broker does not notice.
+    /// The replica is paused, but its broker connection stays open.
     Stall,
-    /// It stops, and loses its connection.
+    /// The replica is paused, and its broker connection closes.
     Freeze,
-    /// It is told first.
+    /// The replica is suspended gracefully, and then paused.
     Suspend,
-    /// It says farewell, and its inbox is deleted.
+    /// The replica shuts down gracefully, and its inbox is deleted.
     Leave,
-    /// It runs on without the broker.
+    /// The replica keeps running without a broker connection.
     CutOff,
     Kill,
 }

@@ -1,5 +1,9 @@
-//! Simulations of whole clusters from a seed. How many seeds: `DAYFLY_SEEDS`, 200 if it is not set. To repeat one:
-//! `DAYFLY_SEED=n DAYFLY_TELL=1 cargo test --release -p dayfly-simulation one_seed -- --ignored --nocapture`.
+//! Simulates whole clusters with random workloads and faults. `DAYFLY_SEEDS` sets the number of
+//! seeds (200 by default). To replay one seed with a full log:
+//!
+//! ```sh
+//! DAYFLY_SEED=n DAYFLY_TELL=1 cargo test --release -p dayfly-simulation one_seed -- --ignored --nocapture
+//! ```
 
 use std::sync::atomic::Ordering;
 
@@ -24,8 +28,8 @@ fn random_clusters_are_safe_and_come_to_agree() {
     };
     let moves = maker.moves.load(Ordering::Relaxed);
     println!(
-        "{} runs: {moves} moves, {} writes, {} dots, {} lost, {} torn, {} holes, {} redone, {} taken off; {} combined frames, {} times not understood, {} along links, {} pieces of snapshots, {} times all killed; dayfly-after {} served, {} refused, {} torn; \
-         calm within {} ms",
+        "{} runs: {moves} recycles, {} writes, {} dots, {} lost, {} torn, {} holes, {} reapplied, {} own baselines; {} combined frames, {} unresolved, {} overlay frames, {} snapshot frames, {} times all killed; dayfly-after {} served, {} rejected, {} torn; \
+         converged within {} ms",
         outcomes.len(),
         sum(|v| v.writes as u64),
         sum(|v| v.dots as u64),
@@ -45,11 +49,12 @@ fn random_clusters_are_safe_and_come_to_agree() {
         outcomes.iter().map(|(_, outcome)| outcome.verdict.calm_ms).max().unwrap_or(0),
     );
     assert!(failures.is_empty(), "{} of {count} seeds fail", failures.len());
-    assert!(moves > 0, "no replica has moved to a fresh instance");
+    assert!(moves > 0, "no instance was recycled");
     assert!(count < 200 || sum(|v| v.baselines) > 0, "no deleted total came back without its writer noticing");
-    assert!(count < 200 || sum(|v| v.taken_off) > 0, "no counter was deleted while somebody counted on");
-    // Rare, and what it takes is drawn: a change of what clients or faults are like must not do away with it unnoticed.
-    assert!(count < 200 || sum(|v| v.unread) > 0, "no replica was told of writers that it did not know");
+    assert!(count < 200 || sum(|v| v.taken_off) > 0, "no counter was deleted concurrently with an increment");
+    // This case is rare. Check that it still occurs, so that a change to the workload or the faults
+    // cannot silently remove its coverage.
+    assert!(count < 200 || sum(|v| v.unread) > 0, "no replica received packed counts of unknown writers");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What a newcomer takes for the sign that there is no database yet.
+//! Tests that a replica does not wrongly conclude that the database is empty when no peer responds.
 
 use dayfly_core::cell::DataType;
 use dayfly_simulation::plan::Plan;
@@ -12,11 +12,11 @@ fn a_broker_that_takes_no_question_does_not_make_a_newcomer_the_first() {
     let first = join(&mut cluster, "first", true);
     operate(&mut cluster, first, "k", DataType::GCounter, Deed::Count(5));
     cluster.run_for(1_000).expect("a run");
-    // An alarm blocks publishers: nothing is taken, and nothing said.
+    // Simulate a resource alarm: the broker neither accepts nor rejects publishes.
     cluster.block(true);
     let newcomer = join(&mut cluster, "newcomer", false);
     cluster.run_for(120_000).expect("a run");
-    assert_eq!(status(&mut cluster, newcomer, "complete"), false, "it takes silence for absence");
+    assert_eq!(status(&mut cluster, newcomer, "complete"), false, "a blocked broker was mistaken for an empty cluster");
     cluster.block(false);
     agree(&mut cluster);
     assert_eq!(status(&mut cluster, newcomer, "complete"), true);
@@ -37,7 +37,7 @@ fn a_newcomer_waits_for_one_that_loads_what_it_had_stored() {
     let config = config(&cluster.plan, "loader", false);
     let loader = cluster.start(config, 0).expect("a start");
     let newcomer = join(&mut cluster, "newcomer", false);
-    // It takes a minute to read its files.
+    // The loader takes a minute to read its checkpoint, and reports that it is loading meanwhile.
     for _ in 0..200 {
         cluster.replay(loader, &[], false).expect("a replay");
         cluster.run_for(300).expect("a run");

@@ -1,4 +1,5 @@
-//! Replicas that sleep longer than the retention.
+//! Tests replicas that are frozen for longer than the retention, and must discard their state and
+//! bootstrap again.
 
 use dayfly_core::cell::DataType;
 use dayfly_core::effect::{FrameId, Receipt, Verdict};
@@ -35,7 +36,7 @@ fn what_was_not_sent_is_done_again_once() {
     let (mut cluster, stayer, sleeper) = pair();
     operate(&mut cluster, sleeper, "k", DataType::GCounter, Deed::Count(5));
     cluster.run_for(100).expect("a run");
-    // Frozen before the host has published anything of this.
+    // The replica is frozen before its host publishes this write.
     operate(&mut cluster, sleeper, "k", DataType::GCounter, Deed::Count(7));
     oversleep(&mut cluster, sleeper);
     agree(&mut cluster);
@@ -49,7 +50,8 @@ fn what_was_not_sent_is_done_again_once() {
 fn what_was_sent_after_all_is_not_done_again() {
     let mut plan = Plan::calm();
     plan.config.retention_ms = RETENTION_MS;
-    // The broker takes everything and confirms nothing in time.
+    // Confirm quickly during setup. The delay is raised below, so that the write is delivered but
+    // not confirmed before the freeze.
     plan.confirm_ms = 1;
     let mut cluster = cluster(plan);
     let stayer = join(&mut cluster, "stayer", true);
@@ -81,7 +83,8 @@ fn an_outcome_of_the_life_before_says_nothing_of_the_frames_of_this_one() {
     cluster.run_for(100).expect("a run");
     oversleep(&mut cluster, sleeper);
     agree(&mut cluster);
-    // The broker takes nothing of this life's write, and then tells what became of all frames of the life before.
+    // Reject the new incarnation's write, then deliver confirmations for all frames of the previous
+    // incarnation.
     cluster.gate = Some(Box::new(move |from, _| from != sleeper));
     operate(&mut cluster, sleeper, "k", DataType::GCounter, Deed::Count(1));
     let stale = (1..=last.0).map(|id| Receipt { id: FrameId(id), verdict: Verdict::Confirmed });
@@ -114,6 +117,6 @@ fn a_writer_is_not_used_for_longer_than_an_hour() {
         operate(&mut cluster, id, "k", DataType::GCounter, Deed::Count(1));
     }
     assert_eq!(value(&mut cluster, id, "k", DataType::GCounter), 7);
-    // 6,000 seconds are an hour and a bit.
+    // The 6,000 elapsed seconds are between one and two hours, so two writer ids were used.
     assert_eq!(status(&mut cluster, id, "writers"), 2);
 }

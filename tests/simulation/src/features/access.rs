@@ -1,4 +1,4 @@
-//! Requests with access tokens, passed through the gate as a host does.
+//! Sends requests with access tokens, authorizing them first as a host does.
 
 use anyhow::{Result, anyhow};
 use dayfly_core::api::Gate;
@@ -11,7 +11,7 @@ use super::scenario::Scenario;
 use crate::node::NodeId;
 
 const TOKEN_KEYS: &str = "a:hs256:made-up-secret-for-the-simulation-0123";
-/// Tokens with the rights `read` and `write` for the subjects `anna` and `bert`.
+/// Access tokens with `read` and `write` permission, for the subjects `anna` and `bert`.
 const TOKENS: [&str; 2] = [
     "eyJhbGciOiJIUzI1NiJ9.\
      eyJleHAiOjQwMDAwMDAwMDAsInN1YiI6ImFubmEiLCJkYXlmbHkiOlt7Im1heSI6WyJyZWFkIiwid3JpdGUiXX1dfQ.\

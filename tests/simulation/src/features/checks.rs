@@ -1,4 +1,4 @@
-//! Reads of keys, listings, views and triggers, and their comparison with the model.
+//! Reads keys, listings, views and triggers from replicas, and compares them with the model.
 
 use anyhow::{Result, ensure};
 use dayfly_core::cell::DataType;
@@ -18,7 +18,8 @@ use crate::node::NodeId;
 #[derive(Clone, Debug)]
 pub struct Trigger {
     name: String,
-    /// The level that it waits for. `None` if it waits for a value that has expired.
+    /// The counter value at which the trigger fires. `None` if it must never fire, because it waits
+    /// for an expired value or its definition was rejected.
     bound: Option<i64>,
 }
 
@@ -41,7 +42,8 @@ impl Scenario<'_> {
             return Ok(());
         }
         self.check_key(node, key, &body);
-        // Older observations are kept at times, so that writes come between the read and its use.
+        // Keep only a third of the observations, so that some removals use an older read and other
+        // writes come in between.
         if let Some(context) = header(&response, "dayfly-context").filter(|_| response.status == 200)
             && self.rng.below(3) == 0
         {
@@ -51,7 +53,7 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    /// Checks a row with `value` and `expires_at`, both of which may be missing.
+    /// Checks a key's JSON row against the model. The row may lack `value` and `expires_at`.
     fn check_key(&mut self, node: NodeId, key: usize, row: &Value) {
         self.check_deadline_is_ahead(node, key, row);
         for index in self.keys[key].items.clone() {
@@ -71,7 +73,8 @@ impl Scenario<'_> {
             {
                 result = Err((Rule::ReportedDeadline, None));
             }
-            // A replica merges attempts only once it has bootstrapped (Retries 3).
+            // A replica deduplicates retries only after it has bootstrapped ("Retries" guarantee
+            // 3).
             if matches!(result, Err((Rule::RemovalCoversRetries, _))) && !self.members[node.0].is_complete {
                 continue;
             }
@@ -113,12 +116,13 @@ impl Scenario<'_> {
         }
     }
 
-    /// Reports the first violation of an item. With mixed versions, an item that expired or was
-    /// retried only has to converge.
+    /// Reports a violation for an item, unless it already has one. Items that expired or were
+    /// retried in a mixed-version cluster are exempt, since they only have to converge.
     pub fn violate_item(&mut self, rule: Rule, index: usize, problem: &str) {
         let item = &mut self.items[index];
-        // The attempts of an increment may count for a second after they have met (Retries 3).
-        // The rule that a bounded counter breaks is only a guess.
+        // A retried increment may count twice for a second after a replica has received both
+        // attempts ("Retries" guarantee 3). For a bounded counter the violated rule is only a
+        // guess, so any rule but overselling may have this cause.
         let is_excess = matches!(rule, Rule::RemovalCoversRetries | Rule::CountsOnce)
             || (item.address.leaf == DataType::BCounter && rule != Rule::NeverOversold);
         let may_be_temporary = is_excess
@@ -197,7 +201,8 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    /// Checks all replicas, which have the same state digest.
+    /// Checks every replica against the model and against the others. All replicas must already
+    /// have the same state digest.
     pub fn check_converged(&mut self) -> Result<()> {
         let living = self.cluster.living();
         living.iter().try_for_each(|node| self.check_all(*node))?;
@@ -213,7 +218,8 @@ impl Scenario<'_> {
         self.check_triggers(self.anchor, false)
     }
 
-    /// Defines a trigger that the next increment of the level fires, or one that must never fire.
+    /// Defines a trigger that fires on the next increment of the `LEVEL` counter, or a trigger on
+    /// an expired value, which must never fire.
     pub fn define_trigger(&mut self, node: NodeId) -> Result<()> {
         let name = format!("t{}", self.triggers.len());
         let next = RADIX.pow(self.items[self.keys[LEVEL].items[0]].values_drawn);
@@ -234,13 +240,15 @@ impl Scenario<'_> {
         if response.status == 204 {
             self.triggers.push(Trigger { name, bound });
         } else {
-            // A replica that lacks the view rejects the definition. The name stays taken.
+            // A replica that lacks the view rejects the definition. Record the trigger as one that
+            // must never fire, so that its name is not reused.
             self.triggers.push(Trigger { name, bound: None });
         }
         Ok(())
     }
 
-    /// Checks how often each trigger has written. The replicas must have converged.
+    /// Checks that each trigger has fired at most once, and only if its condition was met. The
+    /// replicas must have converged.
     pub fn check_triggers(&mut self, node: NodeId, must_have_fired: bool) -> Result<()> {
         let level = &self.items[self.keys[LEVEL].items[0]];
         let highest: i64 = level.events.iter().filter_map(|event| event.value).sum();

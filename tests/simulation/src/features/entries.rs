@@ -1,5 +1,5 @@
-//! Records how the stored entries of one key change at each replica. The model never reads this;
-//! it is for the engineer who traces a violation.
+//! Logs how the stored entries of one key change at each replica. This is only a debugging aid for
+//! violations; the model never reads it.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use dayfly_core::time::Timestamp;
 
 use super::scenario::Scenario;
 
-/// The key that is traced, and its last entries at each replica.
+/// The index of the traced key, and its most recently logged entries at each replica.
 #[derive(Debug)]
 pub struct EntryTrace {
     key: usize,
@@ -29,7 +29,7 @@ impl EntryTrace {
 }
 
 impl Scenario<'_> {
-    /// Adds the changes since the last call to the history.
+    /// Logs the entries that each replica has added or removed since the last call.
     pub fn trace_entries(&mut self) {
         let Some(mut trace) = self.entry_trace.take() else { return };
         trace.entries.resize(self.cluster.nodes.len(), BTreeSet::new());
@@ -90,7 +90,8 @@ impl Scenario<'_> {
         }
     }
 
-    /// The end of the writer's id, with a mark if it is offline or of an older member format.
+    /// Formats a dot with the last digits of its writer id. `!` marks an offline writer, and `~` a
+    /// writer of an older member format.
     fn describe_dot(&self, Dot { writer, seq }: Dot) -> String {
         if writer.0 == 0 {
             return format!("generation-{}", self.elapsed(seq.0));

@@ -1,4 +1,8 @@
-//! The section "TTLs" of the guarantees: when a write must have expired, and when it may have.
+//! Models the "TTLs" section of `docs/reference/guarantees.md`: when a write must have expired, and
+//! when it may have. "Rule N" refers to the numbered guarantees of that section.
+//!
+//! Parameters such as `ttl` and `write` are indexes into the item's events. A TTL is identified by
+//! the write that set it.
 
 use dayfly_core::cell::DataType;
 
@@ -6,7 +10,8 @@ use super::item::{Event, Judge, NEVER};
 use super::key::is_counter;
 use super::knowledge::EventSet;
 
-/// An extension that reaches the broker within this time of the old deadline keeps the whole value.
+/// Grace period after a deadline. A TTL extension that reaches the broker within this time
+/// preserves the whole value.
 const GRACE_MS: u64 = 15_000;
 
 impl Judge<'_> {
@@ -18,8 +23,8 @@ impl Judge<'_> {
         self.event(event).clock < self.item.deadline(ttl)
     }
 
-    /// Whether the event may count as made before the deadline. Its own clock may be ahead of that
-    /// of the replica which first has both (rule 6).
+    /// Returns whether `event` may count as made before the deadline of `ttl`. The clock of the
+    /// event's replica may be ahead of the replica that first receives both (TTL rule 6).
     fn may_precede_deadline(&self, event: usize, ttl: usize) -> bool {
         let Event { at, seen, .. } = self.event(event);
         let is_under_ttl = |write| self.event(write).seen.may.has(ttl) && self.is_before_deadline(write, ttl);
@@ -27,19 +32,21 @@ impl Judge<'_> {
         self.is_before_deadline(event, ttl) || (*at < self.item.deadline(ttl) && !seen.must.contains(under_ttl))
     }
 
-    /// Whether the event may count as made after the deadline. Its own clock may be behind that of
-    /// a replica which has already started the next generation (rule 2).
+    /// Returns whether `event` may count as made after the deadline of `ttl`. The clock of the
+    /// event's replica may be behind a replica that has already started the next generation (TTL
+    /// rule 2).
     fn may_follow_deadline(&self, event: usize, ttl: usize) -> bool {
         let writes = (self.event(event).seen.may & self.item.writes) | EventSet::of(event);
         writes.any(|write| !self.is_before_deadline(write, ttl))
     }
 
-    /// Whether each of two TTLs was set before the deadline of the other.
+    /// Returns whether each of the two TTLs was set before the other's deadline.
     fn overlaps(&self, first: usize, second: usize) -> bool {
         self.is_before_deadline(first, second) && self.is_before_deadline(second, first)
     }
 
-    /// Whether `winner` certainly takes precedence over `loser` (rule 4).
+    /// Returns whether the TTL `winner` certainly takes precedence over `loser`. The later TTL
+    /// wins, except in an `ivar` (TTL rule 4).
     fn outranks(&self, winner: usize, loser: usize) -> bool {
         if self.item.address.leaf == DataType::IVar {
             self.precedes(winner, loser)
@@ -48,9 +55,11 @@ impl Judge<'_> {
         }
     }
 
-    /// Whether some deadline that has passed can apply to the write.
+    /// Returns whether `write` may have expired, because a deadline that has passed may apply to
+    /// it.
     pub fn may_be_expired(&self, write: usize) -> bool {
-        // A replica whose clock is ahead may already have started the next generation.
+        // Use the latest clock of any known event: a replica whose clock is ahead may already have
+        // expired the value and written again.
         let clock = self.known.may.iter().map(|event| self.event(event).clock).fold(self.clock, u64::max);
         self.ttls().any(|ttl| {
             self.item.deadline(ttl) <= clock
@@ -61,7 +70,8 @@ impl Judge<'_> {
         })
     }
 
-    /// Whether `event` arrived in time to keep `write` from being freed after `ttl` (rule 5).
+    /// Returns whether `event` arrived early enough to stop `write` from being garbage-collected
+    /// after the deadline of `ttl` (TTL rule 5).
     fn rescues(&self, event: usize, ttl: usize, write: usize) -> bool {
         (self.event(event).delivered_at.min(self.clock) + self.limits.skew_ms).saturating_sub(GRACE_MS)
             <= self.item.deadline(ttl)
@@ -69,15 +79,16 @@ impl Judge<'_> {
             || self.event(write).seen.must.has(event)
     }
 
-    /// Whether a shorter TTL may have run out before a replica had it together with `ttl` (rule 4).
+    /// Returns whether the TTL `shorter` may have expired before any replica had both it and `ttl`
+    /// (TTL rule 4).
     fn may_expire_unnoticed(&self, shorter: usize, ttl: usize) -> bool {
         let has_met = self.event(shorter).met.contains(self.carriers(ttl, shorter));
         self.item.deadline(shorter) < self.item.deadline(ttl)
             && (!has_met || self.may_be_overwritten_first(shorter, ttl))
     }
 
-    /// Whether `shorter` may have expired and been freed or overwritten before it met `longer`
-    /// (rule 4).
+    /// Returns whether the TTL `shorter` may have expired, and been garbage-collected or
+    /// overwritten, before any replica had both it and `longer` (TTL rule 4).
     fn may_be_gone_first(&self, shorter: usize, longer: usize) -> bool {
         let carriers = self.carriers(longer, shorter).iter();
         let delivered_at = carriers.map(|it| self.event(it).delivered_at).fold(0, u64::max).min(self.clock);
@@ -85,8 +96,8 @@ impl Judge<'_> {
         self.may_expire_unnoticed(shorter, longer) && (is_late || self.may_be_overwritten_first(shorter, longer))
     }
 
-    /// Whether a replica may have overwritten `shorter` after its deadline, and received `longer`
-    /// only then.
+    /// Returns whether a replica may have overwritten the TTL `shorter` after its deadline, before
+    /// receiving the TTL `longer`.
     fn may_be_overwritten_first(&self, shorter: usize, longer: usize) -> bool {
         !self.item.address.leaf.merges_entries()
             && (self.item.writes & self.known.may).any(|write| {
@@ -97,7 +108,8 @@ impl Judge<'_> {
             })
     }
 
-    /// Whether the claim to an `ivar` may have expired with an earlier one before `later` was made.
+    /// Returns whether the `ivar` write `claim` may have expired, under its own or an earlier
+    /// write's TTL, before the write `later` was made.
     fn may_have_lost_claim(&self, claim: usize, later: usize) -> bool {
         self.item.address.leaf == DataType::IVar
             && self.attempts(claim).any(|claim| {
@@ -105,16 +117,16 @@ impl Judge<'_> {
             })
     }
 
-    /// Whether `other` may have been replaced in turn before it met `ttl`, by a TTL that then had
-    /// no effect (rule 4).
+    /// Returns whether the TTL `other` may itself have been replaced before any replica had both it
+    /// and `ttl`, by a third TTL that then had no effect (TTL rule 4).
     fn may_lapse_unnoticed(&self, other: usize, ttl: usize) -> bool {
         let rivals = (self.ttls() - self.attempts(other)).filter(|next| next != ttl && !self.outranks(other, next));
         !self.carriers(ttl, other).is_empty()
             && rivals.any(|next| self.may_expire_unnoticed(next, ttl) || self.may_be_ignored(next))
     }
 
-    /// The writes that may keep `ttl` in force, because they do not know that `other` has replaced
-    /// it.
+    /// Returns the writes that may keep `ttl` in force, because they were made under it
+    /// concurrently with its replacement `other`.
     fn carriers(&self, ttl: usize, other: usize) -> EventSet {
         ((self.item.writes & self.known.may) - EventSet::of(other)).filter(|write| {
             let seen = self.event(write).seen;
@@ -122,7 +134,8 @@ impl Judge<'_> {
         })
     }
 
-    /// Whether another TTL certainly took the place of `ttl` before its deadline (rules 4 and 5).
+    /// Returns whether another TTL certainly replaced `ttl` for `write` before the deadline (TTL
+    /// rules 4 and 5).
     fn is_replaced(&self, ttl: usize, write: usize) -> bool {
         ((self.item.ttls & self.known.must) - self.attempts(ttl)).any(|other| {
             self.overlaps(other, ttl)
@@ -145,21 +158,23 @@ impl Judge<'_> {
         })
     }
 
-    /// Whether a duplicate attempt may have taken over this TTL, and been removed with it because
-    /// its counterpart was removed or overwritten (a limit of "Retries").
+    /// Returns whether `ttl` may have been lost with a retry: a duplicate attempt inherits the TTL,
+    /// and is then removed because another attempt of its request was removed or overwritten. This
+    /// is a documented limit of retries.
     fn may_go_with_retry(&self, ttl: usize) -> bool {
         let others = (self.item.writes & self.known.may) - self.attempts(ttl);
         others.any(|retry| self.may_erase(retry, ttl) && self.may_lose_counterpart(retry))
     }
 
-    /// Whether another attempt of the same request may have been removed or overwritten.
+    /// Returns whether another attempt of the same request may have been removed or overwritten.
     fn may_lose_counterpart(&self, attempt: usize) -> bool {
         let events = (self.item.all() & self.known.may) - EventSet::of(attempt);
         let counterparts = self.attempts(attempt) - EventSet::of(attempt);
         counterparts.any(|counterpart| events.any(|event| self.may_erase(event, counterpart)))
     }
 
-    /// Whether a replica may have gone on writing under another TTL after this deadline (rule 4).
+    /// Returns whether a replica that had not received `ttl` may have kept writing under another
+    /// TTL after the deadline, which voids that deadline (TTL rule 4).
     fn may_be_ignored(&self, ttl: usize) -> bool {
         (self.item.writes & self.known.may).any(|write| {
             let seen = self.event(write).seen;
@@ -168,11 +183,12 @@ impl Judge<'_> {
         })
     }
 
-    /// Whether a replica that did not know this deadline may have continued an earlier value after
-    /// it, in a new generation without a TTL (a limit of "TTLs").
+    /// Returns whether a replica that had not received `ttl` may have added to an earlier value
+    /// after the deadline, in a new generation that has no TTL. This is a documented limit of TTLs.
     fn may_be_ignored_without_ttl(&self, ttl: usize) -> bool {
         let writes = self.item.writes & self.known.may;
-        // A replica that has seen the TTL replaced does not know that others still write under it.
+        // A replica that saw the TTL being replaced does not know that other replicas still write
+        // under the old TTL.
         let replacements = self.ttls().filter(|other| self.event(other).seen.may.has(ttl));
         let under_ttl = writes.filter(|it| it == ttl || replacements.any(|other| self.carriers(ttl, other).has(it)));
         let is_new_generation = |first: usize| {
@@ -189,7 +205,8 @@ impl Judge<'_> {
             })
     }
 
-    /// Whether a replica certainly went on writing under another TTL after this deadline (rule 4).
+    /// Returns whether a replica that had not received `ttl` certainly kept writing under another
+    /// TTL after the deadline, which keeps `write` alive (TTL rule 4).
     fn is_ignored(&self, ttl: usize, write: usize) -> bool {
         (self.item.removals & self.known.may).is_empty()
             && (self.item.writes & self.known.must).any(|later| {
@@ -205,7 +222,7 @@ impl Judge<'_> {
             })
     }
 
-    /// Whether the item was deleted, with `ttl` and all writes under it, before `write` was made.
+    /// Returns whether `ttl` and all writes under it were deleted before `write` was made.
     fn is_deleted_before(&self, ttl: usize, write: usize) -> bool {
         (self.item.removals & self.event(write).seen.must).any(|removal| {
             let deleted = self.event(removal).unexpired.must;
@@ -219,9 +236,9 @@ impl Judge<'_> {
         })
     }
 
-    /// Whether the write has expired whichever of its possible deadlines applies.
+    /// Returns whether `write` has expired under every deadline that may apply to it.
     pub fn must_be_expired(&self, write: usize) -> bool {
-        // A counter's amount can also arrive without its TTL, in a later total of its writer.
+        // An increment can arrive without its TTL, as part of a later total of the same writer.
         let own = if is_counter(self.item.address.leaf) { EventSet::default() } else { EventSet::of(write) };
         (self.item.ttls & (self.known.must | own)).any(|ttl| {
             self.item.deadline(ttl) <= self.clock
@@ -231,19 +248,21 @@ impl Judge<'_> {
         })
     }
 
-    /// The attempt, and the earlier ones that its replica may have had. With one of those it was
-    /// deduplicated and set no TTL (Retries 2).
+    /// Returns `attempt` and the earlier attempts that its replica may have had. If the replica had
+    /// one, `attempt` was deduplicated and set no TTL ("Retries" guarantee 2).
     fn possible_originals(&self, attempt: usize) -> EventSet {
         (self.event(attempt).attempts & self.event(attempt).seen.may) | EventSet::of(attempt)
     }
 
-    /// Whether the write belongs to the generation whose deadline `ttl` sets (rules 3 and 6).
+    /// Returns whether the deadline of `ttl` applies to `write`, because both belong to the same
+    /// generation of the value (TTL rules 3 and 6).
     fn covers(&self, ttl: usize, write: usize) -> bool {
         let (setter, event) = (self.event(ttl), self.event(write));
         let shared_ttls = setter.unexpired.must & event.unexpired.must & self.item.ttls;
         let is_in_force =
             |shared| self.item.deadline(shared) != NEVER && !self.attempts(shared).any(|it| self.may_be_removed(it));
-        // A write that had expired for the setter stays in its own generation.
+        // A write that had already expired at the replica that set the TTL stays in its old
+        // generation.
         let may_be_revived = |old| !self.is_before_deadline(ttl, old) && self.may_be_ignored(old);
         let is_continued = setter.unexpired.must.has(write) || !(setter.seen.may & self.item.ttls).any(may_be_revived);
         ttl == write
@@ -253,13 +272,15 @@ impl Judge<'_> {
             || (self.has_met(ttl, write) && self.with_rivals(ttl).all(|rival| self.has_met(rival, write)))
     }
 
-    /// Whether some replica had both before the deadline, and all have converged since.
+    /// Returns whether some replica had both `ttl` and `write` before the deadline, and all
+    /// replicas have converged since.
     fn has_met(&self, ttl: usize, write: usize) -> bool {
         let settled = self.item.settled & self.known.must;
         self.event(ttl).met.has(write) && settled.has(ttl) && settled.has(write)
     }
 
-    /// Whether the same writer incremented again without knowing of a TTL (rule 6).
+    /// Returns whether the increment `write` may outlive `ttl` as part of its writer's total,
+    /// because that writer incremented again without knowing of the TTL (TTL rule 6).
     fn may_survive_in_total(&self, ttl: usize, write: usize) -> bool {
         is_counter(self.item.address.leaf)
             && (self.item.writes & self.known.may).any(|later| {
@@ -271,8 +292,8 @@ impl Judge<'_> {
             })
     }
 
-    /// Whether `other` may have been set on a value from before the deadline of `ttl`, by a replica
-    /// that did not know of that deadline. It then goes on writing under another TTL (rule 4).
+    /// Returns whether a replica that had not received `ttl` may have set the TTL `other` on a
+    /// value from before the deadline of `ttl`. The value then lives on under `other` (TTL rule 4).
     fn may_continue_past(&self, other: usize, ttl: usize) -> bool {
         let event = self.event(other);
         self.is_before_deadline(ttl, other)
@@ -280,7 +301,7 @@ impl Judge<'_> {
             && (event.unexpired.may & self.item.writes).any(|write| self.is_before_deadline(write, ttl))
     }
 
-    /// The TTL and all others that may apply in its place.
+    /// Returns `ttl` and, transitively, every TTL that may apply instead of it.
     fn with_rivals(&self, ttl: usize) -> EventSet {
         let (mut rivals, mut visited) = (EventSet::of(ttl), EventSet::default());
         while let Some(rival) = (rivals - visited).iter().next() {
@@ -297,14 +318,16 @@ impl Judge<'_> {
         rivals
     }
 
-    /// Whether the write has expired if `ttl` applies.
+    /// Returns whether `write` has certainly expired, assuming that `ttl` is the TTL that applies.
     fn expires(&self, ttl: usize, write: usize) -> bool {
         let may_start_generation = self.may_follow_deadline(write, ttl) && self.event(write).seen.may.has(ttl);
-        // Later increments of other writers take over the TTL of a counter, but not its amount.
+        // Later increments by other writers inherit a counter's TTL but not its amount, so a
+        // removal can take the TTL and leave the increment.
         let may_lose_ttl = (ttl != write || is_counter(self.item.address.leaf))
             && (self.item.removals & self.known.may).any(|removal| {
                 let Event { seen, unexpired, .. } = self.event(removal);
-                // The read that it observed may have lacked the write because of another removal.
+                // The read that this removal is based on may have lacked the write because of
+                // another removal.
                 let may_be_unobserved = !unexpired.must.has(write)
                     && (self.item.removals - EventSet::of(removal)).any(|other| self.may_erase(other, write));
                 let is_carrier = |it| it != write && self.event(it).seen.may.has(ttl);
@@ -319,8 +342,8 @@ impl Judge<'_> {
             && !self.may_be_ignored_without_ttl(ttl)
     }
 
-    /// Whether the TTL may have gone with an attempt whose counterpart was removed or overwritten,
-    /// before it applied to `write` (Retries 3).
+    /// Returns whether `ttl` may have been lost before it applied to `write`, together with an
+    /// attempt whose duplicate was removed or overwritten ("Retries" guarantee 3).
     fn may_lose_ttl_with_retry(&self, ttl: usize, write: usize) -> bool {
         let may_be_erased = |carrier| !self.event(carrier).seen.must.has(write) && self.may_lose_counterpart(carrier);
         let writes = self.item.writes & self.known.may;

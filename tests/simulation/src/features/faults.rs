@@ -1,4 +1,5 @@
-//! Replicas that start, stop, freeze and lose the broker, and what the model infers as time passes.
+//! Injects faults (starts, stops, freezes and partitions), advances time, and updates the model's
+//! bounds on which events each replica has received.
 
 use anyhow::{Result, anyhow};
 
@@ -16,35 +17,35 @@ const CORRECTION_MS: u64 = 2_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// The replica stops running, and the broker does not notice.
+    /// The replica is paused, but its broker connection stays open.
     Stall,
-    /// The replica stops running and loses its connection.
+    /// The replica is paused, and its broker connection closes.
     Freeze,
-    /// The replica runs without the broker, and a failed publish has revealed that.
+    /// The replica runs without a broker connection, and has noticed this through a failed publish.
     Partition,
 }
 
-/// What the model knows about a replica.
+/// The model's knowledge of one replica.
 #[derive(Clone, Debug, Default)]
 pub struct Member {
-    /// For each item.
+    /// Bounds on the events that the replica has received, indexed by item.
     pub known: Vec<Known>,
-    /// Its current fault, and when that ends.
+    /// The replica's current fault and the time at which the fault ends.
     pub fault: Option<(Fault, u64)>,
-    /// When it last had the same state as the anchor.
+    /// The last time at which the replica had the same state digest as the anchor replica.
     pub synced_at: u64,
-    /// Its last reported state digest, or empty if it has written since.
+    /// The replica's last reported state digest, or empty if it has written since.
     pub digest: String,
     pub is_complete: bool,
-    /// Whether the broker has confirmed all its writes.
+    /// Whether the broker has confirmed all of the replica's writes.
     pub is_confirmed: bool,
-    /// It has folded the writers from before this time.
+    /// The replica has folded the writers that were created before this time.
     pub folded_until: u64,
     incarnation: u64,
     is_earlier_version: bool,
 }
 
-/// The stored state of a replica.
+/// A replica's checkpoint, with the model's knowledge of that replica when it was saved.
 #[derive(Clone, Debug)]
 pub struct Checkpoint {
     parts: Vec<Vec<u8>>,
@@ -73,7 +74,8 @@ impl Scenario<'_> {
         let mut text = format!("r{} starts with {version}, clock +{offset_ms}", node.0);
         if let Some(Checkpoint { parts, member: saved, saved_at }) = checkpoint {
             parts.iter().try_for_each(|part| self.cluster.load(node, part))?;
-            // Folding may discard parts of an old checkpoint, so it raises only the upper bound.
+            // Folding may discard parts of an old checkpoint, so loading one only adds to the
+            // events that the replica may have, not to those it must have.
             member.known.iter_mut().zip(saved.known).for_each(|(known, saved)| known.may = saved.may);
             member.synced_at = saved.synced_at;
             text += &format!(", from a checkpoint saved at {}", self.elapsed(saved_at));
@@ -105,7 +107,7 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    /// Whether the replica can lose its state without loss to the cluster.
+    /// Returns whether the replica can lose its state without the cluster losing any write.
     fn is_redundant(&self, node: NodeId) -> bool {
         let (member, anchor) = (&self.members[node.0], &self.members[self.anchor.0]);
         node != self.anchor
@@ -123,7 +125,8 @@ impl Scenario<'_> {
         if self.rng.below(2) == 0 {
             self.save_checkpoint(node)?;
         }
-        // A replica of the earlier version that is killed would stay a member for the retention.
+        // Never kill a replica of the earlier version: it would remain a member for the whole
+        // retention.
         let is_graceful = self.members[node.0].is_earlier_version || self.rng.below(2) == 0;
         self.stop(node, is_graceful)
     }
@@ -148,7 +151,8 @@ impl Scenario<'_> {
         }
     }
 
-    /// A replica that was frozen for longer than the retention discards its state.
+    /// Updates the model if the replica has a new incarnation, which means that it discarded its
+    /// state after being frozen for longer than the retention.
     pub fn notice_reset(&mut self, node: NodeId) {
         let incarnation = self.cluster.node(node).life.incarnation();
         if std::mem::replace(&mut self.members[node.0].incarnation, incarnation) != incarnation {
@@ -158,7 +162,7 @@ impl Scenario<'_> {
         }
     }
 
-    /// Restarts a replica with this version, from its own stored state.
+    /// Restarts a replica with the current version, from its own checkpoint.
     pub fn upgrade(&mut self, node: NodeId) -> Result<()> {
         self.converge()?;
         self.save_checkpoint(node)?;
@@ -170,14 +174,15 @@ impl Scenario<'_> {
         self.send_new_request(successor)
     }
 
-    /// Upgrades the remaining replicas one by one, and waits until no older one is a member.
+    /// Upgrades the remaining replicas one by one, and waits until no member list contains a
+    /// replica of the earlier version.
     pub fn complete_upgrade(&mut self) -> Result<()> {
         for node in self.cluster.living() {
             if self.members[node.0].is_earlier_version {
                 self.upgrade(node)?;
             }
         }
-        // A leave message can be lost. The member is then forgotten after the retention.
+        // If a leave message is lost, the old member is only forgotten after the retention.
         loop {
             self.converge()?;
             let mut has_earlier = false;
@@ -210,7 +215,8 @@ impl Scenario<'_> {
         if node == self.anchor {
             duration_ms = duration_ms.min(3_000);
         } else if fault != Fault::Partition && !self.is_redundant(node) {
-            // After a longer freeze it would repeat its unconfirmed writes, as new ones.
+            // After a freeze beyond the retention, the replica would reapply its unconfirmed writes
+            // as new ones.
             duration_ms = duration_ms.min(retention_ms / 3);
         }
         self.report.count(Situation::LongFreeze, fault != Fault::Partition && duration_ms > self.limits.retention_ms);
@@ -228,7 +234,7 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    /// Ends the faults that are due by this time.
+    /// Ends the faults whose end time is at or before `by`.
     pub fn end_faults(&mut self, by: u64) -> Result<()> {
         for node in self.cluster.living() {
             let Some((fault, _)) = self.members[node.0].fault.take_if(|(_, end)| *end <= by) else { continue };
@@ -257,12 +263,12 @@ impl Scenario<'_> {
         }
     }
 
-    /// Advances the time. Faults end when they are due.
+    /// Advances the time by `ms`, ending faults as they become due and updating the model.
     pub fn pass(&mut self, ms: u64) -> Result<()> {
         let end = self.cluster.now + ms;
         loop {
             let fault_ends = self.members.iter().filter_map(|member| Some(member.fault?.1));
-            // Replicas are compared soon after a request, and then at intervals.
+            // Compare the replicas soon after the preceding request, and then at longer intervals.
             let interval_ms = if self.cluster.now + ms == end { 400 } else { 5_000 };
             let until = fault_ends.fold(end.min(self.cluster.now + interval_ms), u64::min);
             self.widen_upper_bounds();
@@ -278,7 +284,8 @@ impl Scenario<'_> {
         }
     }
 
-    /// Lets every connected replica possibly have all that any of them has.
+    /// Records that each connected replica may now have any event that another connected replica
+    /// may have.
     pub fn widen_upper_bounds(&mut self) {
         let connected =
             |(index, member): &(usize, &mut Member)| member.fault.is_none() && self.cluster.nodes[*index].lives();
@@ -289,7 +296,8 @@ impl Scenario<'_> {
         }
     }
 
-    /// Reads the status of each replica, and raises the lower bounds of those with equal states.
+    /// Reads each awake replica's status. Replicas with equal state digests must have the same
+    /// events, so their lower bounds are merged.
     fn compare_replicas(&mut self) -> Result<()> {
         let (awake, now) = (self.cluster.in_phase(Phase::Awake), self.cluster.now);
         for &node in &awake {
@@ -314,7 +322,8 @@ impl Scenario<'_> {
             }
         }
         let living = self.cluster.living();
-        // A confirmed frame is not in the inboxes while it waits for a combiner that has stalled.
+        // A confirmed frame has not reached the inboxes yet if it is waiting for a stalled
+        // combiner.
         let has_stall = self.members.iter().any(|member| matches!(member.fault, Some((Fault::Stall, _))));
         let may_wait = has_stall && self.cluster.plan.config.combine_above < MAX_REPLICAS as u32;
         let is_direct = !self.is_lossy && !may_wait;
@@ -322,7 +331,8 @@ impl Scenario<'_> {
             let must = |node: &NodeId| self.members[node.0].known[index].must;
             let undelivered = item.all().filter(|event| item.events[event].delivered_at == NEVER);
             for (number, event) in item.events.iter_mut().enumerate() {
-                // A replica sends nothing for a retry whose first attempt is in its checkpoint.
+                // A replica sends nothing for a retry if it loaded the first attempt from a
+                // checkpoint.
                 let may_be_unsent = !(event.seen.may & event.attempts & undelivered).is_empty();
                 let is_confirmed = self.members[event.node.0].is_confirmed && is_direct && !may_be_unsent;
                 if event.delivered_at == NEVER && (is_confirmed || living.iter().all(|node| must(node).has(number))) {
@@ -338,7 +348,8 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    /// Exempts the items whose deadline passes while an older version is a member.
+    /// Exempts items from all checks but convergence if their deadline passes while a replica of
+    /// the earlier version is a member.
     pub fn weaken_expired_items(&mut self) {
         let latest_clock = self.cluster.now + self.limits.skew_ms;
         for item in self.items.iter_mut().filter(|_| self.is_mixed) {

@@ -1,4 +1,5 @@
-//! The history of one item, and the fate of each write in it.
+//! The model's history of one item (a key, field or set element), and the rules that decide which
+//! of its writes must, may or must not be visible in a read.
 
 use dayfly_core::cell::DataType;
 
@@ -7,17 +8,18 @@ use super::knowledge::{EventSet, Known, Viewpoint};
 use super::report::Rule;
 use crate::node::NodeId;
 
-/// The deadline of `null`.
+/// The deadline of an item that never expires, as set by `"expires_in": null`.
 pub const NEVER: u64 = u64::MAX;
-/// The value of a write that disables a flag, or removes from a set that keeps removals.
+/// The modelled value of a write that disables a flag, or removes an element from an `rwset` or
+/// `twopset`.
 pub const OFF: i64 = 0;
-/// The value of a write that enables a flag or adds to a set.
+/// The modelled value of a write that enables a flag or adds an element to a set.
 pub const ON: i64 = 1;
 
-/// One successful attempt of a request, as far as it concerns one item.
+/// The effect of one successful attempt of a request on one item.
 #[derive(Clone, Debug)]
 pub struct Event {
-    /// Index of the request. Its attempts share it.
+    /// Index of the request, shared by all of its attempts.
     pub request: usize,
     /// All attempts of the request, including this one.
     pub attempts: EventSet,
@@ -25,29 +27,34 @@ pub struct Event {
     pub value: Option<i64>,
     pub deadline: Option<u64>,
     pub node: NodeId,
-    /// The true time, in milliseconds.
+    /// Simulation time of the event, in milliseconds.
     pub at: u64,
-    /// The time on the replica's clock.
+    /// Time of the event on the replica's clock, which may be skewed.
     pub clock: u64,
-    /// The events that it is based on: those of its replica, or of the read that it observed.
+    /// The event's causal past: the events that its replica had or, with `dayfly-observed`, the
+    /// events that the observed read had.
     pub seen: Known,
-    /// Those of `seen` that had not expired from that viewpoint.
+    /// The events in `seen` that had not expired when they were seen.
     pub unexpired: Known,
-    /// For a removal with `dayfly-observed`: the events that its replica may have had in addition.
+    /// For a removal with `dayfly-observed`, the events that its replica may have had but the read
+    /// may have lacked. `None` for other events.
     pub spared: Option<EventSet>,
-    /// Whether it may have written nothing, like an addition of an element that is present.
+    /// Whether the write may have been a no-op, such as adding an element that is already in a
+    /// `gset`.
     pub may_be_redundant: bool,
-    /// When its replica last had the same state as the rest of the cluster.
+    /// The last time before the event at which its replica was in sync with the cluster.
     pub synced_at: u64,
-    /// When it had certainly reached the broker, or every replica if the broker loses frames.
+    /// The time by which the event had certainly reached the broker, or every replica if the broker
+    /// loses frames. `NEVER` until then.
     pub delivered_at: u64,
-    /// For a TTL: the events that some replica had together with it before the deadline.
+    /// For a write that sets a TTL, the events that some replica had together with this write
+    /// before the deadline.
     pub met: EventSet,
-    /// The events that its replica had when it stopped, if it has.
+    /// The events that this event's replica had when it stopped. `None` while the replica runs.
     pub known_at_stop: Option<EventSet>,
 }
 
-/// A set element, a field or a whole key.
+/// The history of the smallest unit that the model tracks: a set element, a field or a whole key.
 #[derive(Clone, Debug)]
 pub struct Item {
     pub address: Address,
@@ -56,42 +63,44 @@ pub struct Item {
     pub removals: EventSet,
     /// The writes that set or clear a deadline.
     pub ttls: EventSet,
-    /// The events after which all replicas have converged.
+    /// The events that happened before the replicas last converged.
     pub settled: EventSet,
-    /// How many values have been drawn for it.
+    /// Number of values generated for this item so far, used to make each value distinct.
     pub values_drawn: u32,
-    /// Whether it expired or was retried while an older version was a member.
+    /// Whether the item only has to converge, because it expired or was retried while a replica of
+    /// the earlier version was a member.
     pub has_weak_rules: bool,
-    /// Whether a violation was reported. Later ones would only be its consequences.
+    /// Whether a violation was reported for this item. Later ones are suppressed as consequences.
     pub is_broken: bool,
 }
 
-/// What the guarantees say about the writes of an item from one viewpoint.
+/// An item's writes, classified by whether they must, may or must not be visible at one replica.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Fates {
-    /// Writes that must not show because they have expired.
+    /// Writes that must not be visible because they have expired.
     pub expired: EventSet,
-    /// Writes that must not show because they were removed or overwritten.
+    /// Writes that must not be visible because they were removed or overwritten.
     pub removed: EventSet,
-    /// Attempts that may have expired or been removed, other than by overwriting.
+    /// Writes that may have expired or been removed. Overwriting does not count.
     pub at_risk: EventSet,
     /// Writes that are neither `expired` nor `removed`, and that the replica may have.
     pub possible: EventSet,
-    /// The possible writes that have certainly not expired or been removed.
+    /// The writes in `possible` that have certainly not expired or been removed.
     pub intact: EventSet,
-    /// The intact writes that the replica must have. Each shows unless it was overwritten.
+    /// The writes in `intact` that the replica must have. Each must be visible unless it was
+    /// overwritten.
     pub required: EventSet,
 }
 
-/// The limits of a run that the rules depend on.
+/// The timing parameters of a run that the model's rules depend on.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The largest difference between two clocks.
+    /// The largest difference between two replicas' clocks.
     pub skew_ms: u64,
     pub retention_ms: u64,
 }
 
-/// Applies the rules to an item from one viewpoint.
+/// Evaluates the guarantees for one item, given the events that a replica has and its clock.
 #[derive(Clone, Copy)]
 pub struct Judge<'i> {
     pub item: &'i Item,
@@ -135,7 +144,7 @@ impl Item {
         self.events.iter().find(|event| event.request == request).map(|event| event.attempts).unwrap_or_default()
     }
 
-    /// The deadline that an event sets.
+    /// Returns the deadline that `event` sets, or `NEVER` if it sets none.
     pub fn deadline(&self, event: usize) -> u64 {
         self.events[event].deadline.unwrap_or(NEVER)
     }
@@ -154,7 +163,7 @@ impl<'i> Judge<'i> {
         self.event(write).value.unwrap_or(0)
     }
 
-    /// The attempts of the same request that the replica may have, including this one.
+    /// Returns the attempts of the same request as `event` that the replica may have.
     pub fn attempts(&self, event: usize) -> EventSet {
         self.event(event).attempts & self.known.may
     }
@@ -163,16 +172,17 @@ impl<'i> Judge<'i> {
         self.event(event).attempts.iter().next() == Some(event)
     }
 
-    /// Whether `first` certainly has a lower hybrid logical clock than `second`, whichever of their
-    /// attempts count.
+    /// Returns whether `first` certainly has a lower hybrid logical clock timestamp than `second`,
+    /// regardless of which attempt of each request takes effect.
     pub fn precedes(&self, first: usize, second: usize) -> bool {
         self.attempts(first).all(|first| self.attempts(second).all(|second| self.precedes_once(first, second)))
     }
 
-    /// The same for two single attempts.
+    /// Returns whether the attempt `first` certainly has a lower timestamp than the attempt
+    /// `second`.
     fn precedes_once(&self, first: usize, second: usize) -> bool {
         let later = self.event(second);
-        // The logical part of the clock may run a few milliseconds ahead.
+        // The logical part of a hybrid clock may run a few milliseconds ahead of the wall clock.
         later.unexpired.must.has(first) || self.event(first).at + self.limits.skew_ms + 20 < later.at
     }
 
@@ -182,7 +192,8 @@ impl<'i> Judge<'i> {
         let removed = writes.filter(|write| self.must_be_removed(write));
         let at_risk =
             expired | (writes - expired).filter(|write| self.may_be_removed(write) || self.may_be_expired(write));
-        // A replica can accept an observed removal of an attempt before it has that attempt's key.
+        // A replica can apply a `dayfly-observed` removal of an attempt before it has received that
+        // attempt's idempotency key, so such removals do not prove that it can deduplicate.
         let unobserved = (self.item.all() & self.known.must).filter(|event| self.event(event).spared.is_none());
         let received = self.known.must | removed.filter(|it| unobserved.any(|by| self.event(by).seen.must.has(it)));
         let mut fates = Fates { at_risk, ..Fates::default() };
@@ -208,7 +219,7 @@ impl<'i> Judge<'i> {
         fates
     }
 
-    /// The rule that is broken if this write shows although it is not possible.
+    /// Returns the rule that is violated if `write` is visible although it is not in `possible`.
     pub fn rule_against(&self, fates: &Fates, write: usize) -> Rule {
         if fates.expired.has(write) {
             Rule::AbsentAfterDeadline
@@ -221,7 +232,7 @@ impl<'i> Judge<'i> {
         }
     }
 
-    /// The rule that is broken if a required write does not show.
+    /// Returns the rule that is violated if a required write is missing from a read.
     pub fn rule_for_loss(&self) -> Rule {
         if self.has_passed_deadline() { Rule::ExtensionKeepsValue } else { Rule::WriteSurvives }
     }
@@ -230,7 +241,8 @@ impl<'i> Judge<'i> {
         self.item.ttls.any(|ttl| self.item.deadline(ttl) <= self.clock + self.limits.skew_ms)
     }
 
-    /// The write, and all writes that may have replaced it directly or indirectly.
+    /// Returns the attempts of `write` and all writes that may have replaced it, directly or
+    /// indirectly.
     pub fn with_successors(&self, write: usize) -> EventSet {
         let mut group = self.attempts(write);
         if is_counter(self.item.address.leaf) || self.item.address.leaf == DataType::IVar {
@@ -246,8 +258,8 @@ impl<'i> Judge<'i> {
         }
     }
 
-    /// Whether `event` may have removed or overwritten `write`. Most types keep one entry per
-    /// write, and there a write replaces the expired ones too.
+    /// Returns whether `event` may have removed or overwritten `write`. In types that keep one
+    /// entry per write, which is most of them, a write also replaces expired entries.
     pub fn may_erase(&self, event: usize, write: usize) -> bool {
         let (event, leaf) = (self.event(event), self.item.address.leaf);
         match event.value {
@@ -261,7 +273,7 @@ impl<'i> Judge<'i> {
         (self.item.removals & self.known.may).any(|removal| self.event(removal).seen.may.has(write))
     }
 
-    /// Whether each write replaces those that its replica has.
+    /// Returns whether a write to this item overwrites all writes that its replica has seen.
     pub fn overwrites(&self) -> bool {
         use DataType::{DwFlag, EwFlag, LwwRegister, MvRegister, RwSet};
         matches!(self.item.address.leaf, LwwRegister | MvRegister | EwFlag | DwFlag | RwSet)
@@ -277,8 +289,8 @@ impl<'i> Judge<'i> {
         })
     }
 
-    /// Whether this attempt may have been overwritten by the retry of an older request. That
-    /// request, and what follows it, then miss the other attempts (a limit of "Retries").
+    /// Returns whether `removal` may have missed some attempts of `write`. This happens if a retry
+    /// of an older request overwrote the attempt `write`, and is a documented limit of retries.
     fn may_miss_reordered(&self, removal: usize, write: usize) -> bool {
         let (Event { seen, .. }, attempts) = (self.event(removal), self.attempts(write));
         let overwriters = (self.known.may & self.item.writes) - attempts;
@@ -289,14 +301,15 @@ impl<'i> Judge<'i> {
             })
     }
 
-    /// The increments that may be concurrent with the removal of a counter.
+    /// Returns the increments that may be concurrent with this deletion of a counter.
     fn racing_increments(&self, removal: usize) -> EventSet {
         let unseen = (self.item.writes & self.known.may) - self.event(removal).seen.must;
         unseen.filter(|write| !self.event(write).seen.must.has(removal))
     }
 
-    /// Whether a deleted amount may stay for good: the replica that deleted it stopped before it
-    /// could subtract it ("Deleting a counter"), or the deletion came too late ("Folding").
+    /// Returns whether a deleted increment may survive permanently. This happens if the deleting
+    /// replica stopped before it could subtract the amount, or if the deletion arrived too late
+    /// (see "Deleting a counter" and "Folding" in the guarantees).
     fn may_miss_total(&self, removal: usize, write: usize) -> bool {
         if !is_counter(self.item.address.leaf) {
             return false;
@@ -309,8 +322,8 @@ impl<'i> Judge<'i> {
         })
     }
 
-    /// Whether a counter's deletion races with an increment and has not been corrected everywhere.
-    /// The deleted total may be back until then.
+    /// Returns whether a counter's deletion races with an increment and has not yet been corrected
+    /// on all replicas. Until then, the deleted total may reappear.
     pub fn has_open_deletion_race(&self) -> bool {
         is_counter(self.item.address.leaf)
             && (self.item.removals & self.known.may).any(|removal| {

@@ -1,4 +1,4 @@
-//! The keys of a run, the items in them, and the JSON that addresses an item.
+//! The keys of a run, the items in each key, and the JSON that reads or writes an item.
 
 use dayfly_core::cell::DataType;
 use serde_json::{Value, json};
@@ -7,28 +7,29 @@ use super::item::Item;
 use crate::chance::Chance;
 use crate::drawn::pick;
 
-/// A key and the workload that it gets.
+/// A key under test, and the features that requests use on it.
 #[derive(Clone, Debug)]
 pub struct Key {
     pub name: String,
     pub data_type: DataType,
-    /// Indexes of its items.
+    /// Indexes into the scenario's `items`.
     pub items: Vec<usize>,
     pub has_ttls: bool,
     pub has_removals: bool,
     pub has_retries: bool,
 }
 
-/// Where an item is.
+/// The location of an item within a key.
 #[derive(Clone, Debug)]
 pub struct Address {
-    /// Index of its key.
+    /// Index into the scenario's `keys`.
     pub key: usize,
-    /// The fields that lead to it, each with its type. Empty outside of maps and pairs.
+    /// The path of field names and types from the key to the item. Empty unless the key is a map or
+    /// pair.
     pub fields: Vec<(&'static str, DataType)>,
-    /// The type of the innermost field, or of the key.
+    /// The type of the innermost field, or of the key if there are no fields.
     pub leaf: DataType,
-    /// The element, if the leaf is a set.
+    /// The set element that the item represents. `None` if `leaf` is not a set.
     pub element: Option<&'static str>,
 }
 
@@ -41,7 +42,8 @@ pub fn is_counter(data_type: DataType) -> bool {
 }
 
 impl Key {
-    /// Creates the key with this index, and appends its items.
+    /// Creates the key `k{index}` with random fields and features, and appends its items to
+    /// `items`.
     pub fn draw(rng: &mut Chance, index: usize, data_type: DataType, items: &mut Vec<Item>) -> Self {
         let field_types: Vec<DataType> = DataType::ALL
             .into_iter()
@@ -90,7 +92,8 @@ impl Key {
 }
 
 impl Address {
-    /// Extracts the item from the value of its key. A present element reads as `true`.
+    /// Extracts the item's value from the JSON value of its key. A set element reads as `true` if
+    /// it is present, and as `null` otherwise.
     pub fn extract<'v>(&self, value: &'v Value) -> &'v Value {
         let leaf = self.fields.iter().fold(value, |value, (name, data_type)| &value[name][data_type.name()]);
         match self.element {

@@ -6,12 +6,12 @@
 use std::num::NonZeroU64;
 use std::ops::{BitAnd, BitOr, BitOrAssign, Sub};
 
-/// A set of events of one item, by their index.
+/// A bit set of indexes into one item's events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventSet(u64);
 
 impl EventSet {
-    /// The most events that an item can have.
+    /// The maximum number of events per item.
     pub const CAPACITY: usize = 64;
 
     pub fn of(event: usize) -> Self {
@@ -89,7 +89,7 @@ impl Sub for EventSet {
     }
 }
 
-/// The lower and upper bound of a set of events. `may` contains `must`.
+/// The events that a replica must have and those that it may have. `must` is a subset of `may`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Known {
     pub must: EventSet,
@@ -103,7 +103,7 @@ impl Known {
     }
 }
 
-/// What a replica knows of one item, and the time on its clock.
+/// The events of one item that a replica has received, and the time on the replica's clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Viewpoint {
     pub known: Known,

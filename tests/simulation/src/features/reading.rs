@@ -1,4 +1,5 @@
-//! The section "Types" of the guarantees: which values can result from the fates of the writes.
+//! Models the "Types" section of the guarantees: checks that a value can result from the writes
+//! that must or may be visible.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -11,25 +12,26 @@ use super::key::is_counter;
 use super::knowledge::EventSet;
 use super::report::Rule;
 
-/// The amounts of a counter are the powers of this, so that its value shows how often each counts.
+/// Each increment of a counter is a distinct power of this base, so each digit of the counter's
+/// value shows how many times one increment was counted.
 pub const RADIX: i64 = 4;
-/// Longer than any TTL of a run.
+/// A duration longer than any TTL in a run.
 const HORIZON_MS: u64 = 3_600_000;
 
-/// A broken rule, with the write that shows it.
+/// A violated rule and, if known, the index of the write that reveals the violation.
 pub type Mismatch = (Rule, Option<usize>);
 
 impl Judge<'_> {
-    /// Checks the value of the item, which is `null` if it is absent.
+    /// Checks a value that was read for the item. `value` is `null` if the item is absent.
     pub fn check(&self, fates: &Fates, value: &Value) -> Result<(), Mismatch> {
         use DataType::*;
         let (leaf, all) = (self.item.address.leaf, self.item.writes);
         let malformed = (Rule::ValueWasWritten, None);
         let with = |wanted: i64| all.filter(|write| self.value(write) == wanted);
         let number = || value.as_i64().ok_or(malformed);
-        // Returns the writes with this value, of which one has to be possible.
+        // Returns the writes with the given value, or an error if none of them may be visible.
         let shown = |wanted: i64| self.check_possible(fates, with(wanted)).map(|()| with(wanted));
-        // The writes that can be live if the item has this value.
+        // The writes that can be live given the value that was read.
         let compatible = match leaf {
             RwSet | TwoPSet if value.is_null() && !(with(OFF) & fates.possible).is_empty() => all,
             GCounter | PnCounter | LexCounter | BCounter => return self.check_counter(fates, value),
@@ -67,8 +69,9 @@ impl Judge<'_> {
         lost.map_or(Ok(()), |write| Err((self.rule_for_loss(), Some(write))))
     }
 
-    /// Whether a retry may have erased a write that was made after its first attempt. If that first
-    /// attempt was overwritten too, neither value is left (a limit of "Retries").
+    /// Returns whether a retry may have overwritten a write made after the retry's first attempt.
+    /// If that write also overwrote the first attempt, both values are lost. This is a documented
+    /// limit of retries.
     fn may_overwrite_each_other(&self, group: EventSet) -> bool {
         let replicas: BTreeSet<usize> = group.iter().map(|write| self.event(write).node.0).collect();
         group.any(|retry| {
@@ -93,19 +96,19 @@ impl Judge<'_> {
         Err((latest.map_or(Rule::ValueWasWritten, |write| self.rule_against(fates, write)), latest))
     }
 
-    /// One attempt of each write that the replica may have.
+    /// Returns one attempt of each write that the replica may have.
     fn distinct_writes(&self) -> EventSet {
         (self.item.writes & self.known.may).filter(|write| self.attempts(write).iter().next() == Some(write))
     }
 
-    /// How often a counter may contain the amount of this write.
+    /// Returns how many times the counter's value may include the increment `write`.
     fn multiplicity(&self, fates: &Fates, write: usize) -> RangeInclusive<i64> {
         let attempts = self.attempts(write);
         let most = if self.known.must.contains(attempts) { 1 } else { attempts.len() as i64 };
         i64::from(fates.required.has(write))..=if fates.possible.has(write) { most } else { 0 }
     }
 
-    /// The sums that a counter may have.
+    /// Returns the range of values that the counter may have.
     pub fn sum_range(&self, fates: &Fates) -> RangeInclusive<i64> {
         let (mut low, mut high) = (0, 0);
         for write in self.distinct_writes().iter() {
@@ -127,7 +130,8 @@ impl Judge<'_> {
         } else if value.is_null() && !fates.required.is_empty() {
             return Err((self.rule_for_loss(), fates.required.iter().next()));
         } else if !fates.possible.is_empty() {
-            // The amounts of a bounded counter are small, so that it runs out. A debt reads as 0.
+            // A bounded counter uses small amounts so that it runs out, so only its range can be
+            // checked. A negative balance reads as 0.
             let range = self.sum_range(fates);
             if sum < *range.start() || sum > *range.end().max(&0) {
                 return Err((self.likely_rule(fates), None));
@@ -139,13 +143,13 @@ impl Judge<'_> {
         if value.is_null() { Ok(()) } else { self.check_possible(fates, self.item.writes) }
     }
 
-    /// Whether this may be a counter of which only cancelled attempts are left (a limit of
-    /// "Retries").
+    /// Returns whether `value` may be the 0 of a counter in which only cancelled duplicate attempts
+    /// remain. This is a documented limit of retries.
     pub fn may_be_cancelled(&self, value: &Value) -> bool {
         is_counter(self.item.address.leaf) && value == 0 && self.item.writes.any(|write| self.attempts(write).len() > 1)
     }
 
-    /// The most likely cause of a wrong sum that cannot be traced to a write.
+    /// Guesses the violated rule for a wrong counter value that cannot be traced to one write.
     fn likely_rule(&self, fates: &Fates) -> Rule {
         if !fates.expired.is_empty() {
             Rule::AbsentAfterDeadline
@@ -160,7 +164,8 @@ impl Judge<'_> {
         }
     }
 
-    /// Takes the sum apart, from the smallest amount up. A write has at most three attempts.
+    /// Decomposes `sum` into its increments, smallest first, and checks how many times each was
+    /// counted. The decomposition is unique because a write has fewer than `RADIX` attempts.
     fn check_amounts(&self, fates: &Fates, mut sum: i64) -> Result<(), Mismatch> {
         let mut writes: Vec<usize> = self.distinct_writes().iter().collect();
         writes.sort_by_key(|write| self.value(*write).abs());
@@ -181,12 +186,13 @@ impl Judge<'_> {
         if sum == 0 { Ok(()) } else { Err((Rule::ValueWasWritten, None)) }
     }
 
-    /// Whether a key that is present can have this deadline.
+    /// Returns whether the model allows a key that exists to report this deadline.
     pub fn allows_deadline(&self, fates: &Fates, deadline: u64) -> bool {
         let just_before = Self { clock: (deadline - 1).min(self.clock + HORIZON_MS), ..*self };
         let was_set =
             deadline == NEVER || (self.item.ttls & self.known.may).any(|ttl| self.item.deadline(ttl) == deadline);
-        // Without possible writes it is a counter that reads 0.
+        // If no write may be visible, the key is a counter that reads 0, and any deadline is
+        // allowed.
         self.has_open_deletion_race()
             || fates.possible.is_empty()
             || (was_set && fates.possible.any(|write| !just_before.must_be_expired(write)))

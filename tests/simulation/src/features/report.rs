@@ -1,48 +1,53 @@
-//! The rules that a run can break, the situations that it should reach, and their counts.
+//! The results of a features run: violated guarantees, and coverage counts for the situations that
+//! the seeds should reach.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::{fmt, fs, io};
 
-/// How many lines of a history are printed, from its end.
+/// Number of trailing lines printed from the history of a violation.
 const PRINTED_LINES: usize = 40;
 
-/// A guarantee that the model checks.
+/// A guarantee that the model checks. Section names and numbers in the variants' descriptions refer
+/// to `docs/reference/guarantees.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
-    /// A write shows until it is removed or overwritten.
+    /// A write stays visible until it is removed or overwritten.
     WriteSurvives,
-    /// A write outlives a deadline that was extended, removed or ignored (TTLs 2, 4 and 5).
+    /// A write outlives a deadline that was extended, removed or ignored (TTL guarantees 2, 4 and
+    /// 5).
     ExtensionKeepsValue,
-    /// An item is absent from its deadline on, and earlier writes stay expired (TTLs 1, 2 and 6).
+    /// An item is absent from its deadline on, and expired writes never reappear (TTL guarantees 1,
+    /// 2 and 6).
     AbsentAfterDeadline,
-    /// No response has an `expires_at` in the past (TTLs 1).
+    /// No response has an `expires_at` in the past (TTL guarantee 1).
     NoPastDeadline,
-    /// A read reports the deadline that applies (TTLs 3 and 4).
+    /// A read reports the deadline that is in force (TTL guarantees 3 and 4).
     ReportedDeadline,
-    /// A removed or overwritten write stays gone.
+    /// A removed or overwritten write never reappears.
     RemovalHolds,
-    /// A removed or overwritten write stays gone if it was retried (Retries 3).
+    /// A removed or overwritten write does not reappear through a retry (retry guarantee 3).
     RemovalCoversRetries,
-    /// A counter of which nothing is left is absent, and does not read as 0.
+    /// A counter with no remaining increments is absent, rather than reading as 0.
     EmptyCounterIsAbsent,
-    /// An increment counts once (Retries 1).
+    /// A retried increment counts only once (retry guarantee 1).
     CountsOnce,
-    /// A retry succeeds at a replica that has the first attempt (Retries 2).
+    /// A retry succeeds at a replica that has the first attempt (retry guarantee 2).
     RetrySucceeds,
-    /// A bootstrapping or disconnected replica does not reject a retry (Retries 2).
+    /// A bootstrapping or disconnected replica does not reject a retry (retry guarantee 2).
     RetryIsDeferred,
-    /// A replica does not reject a retry whose first attempt is in its inbox (Retries 2).
+    /// A replica does not reject a retry whose first attempt is in its inbox (retry guarantee 2).
     RetryWaitsForInbox,
-    /// Idempotency keys are scoped by subject, and bound to one request within it (Retries 4).
+    /// Each token subject has separate idempotency keys, and a key cannot be reused for a different
+    /// request (retry guarantee 4).
     KeyScope,
-    /// A bounded counter sells only what it has.
+    /// A bounded counter never accepts decrements that exceed its balance.
     NeverOversold,
-    /// A value consists of writes that the replica can have received.
+    /// A value contains only writes that the replica may have received.
     ValueWasWritten,
     /// A request is rejected only for a documented reason.
     ExpectedStatus,
-    /// Listings and views equal the data.
+    /// Key listings and views match the stored values.
     ViewsMatchData,
     /// A trigger writes once if its condition is met, and otherwise never.
     TriggerFiresOnce,
@@ -52,14 +57,14 @@ pub enum Rule {
     NoCrash,
 }
 
-/// A situation that the seeds must reach for the test to mean anything.
+/// A coverage target. The test fails unless some seed reaches each of these situations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Situation {
     /// An item was read.
     Read,
-    /// The model knew the fate of every write to the item that was read.
+    /// An item was read, and the model knew for each of its writes whether it must be visible.
     ExactRead,
-    /// A read had to show a write whose first deadline had passed.
+    /// A read had to include a write whose original deadline had passed.
     ReadOfExtendedWrite,
     /// A read had to omit an expired write.
     ReadOfExpiredWrite,
@@ -67,13 +72,14 @@ pub enum Situation {
     ReadOfRemovedRetry,
     /// An item was written within a second after its deadline.
     WriteJustAfterDeadline,
-    /// A deadline was moved forward.
+    /// A deadline was moved to an earlier time.
     TtlShortened,
     /// A deadline was removed with `null`.
     TtlCleared,
-    /// A replica was away from before an extension until after the old deadline.
+    /// A replica missed a TTL extension, and was frozen or disconnected until after the old
+    /// deadline.
     ExtensionMissed,
-    /// A write at a disconnected replica was retried at another.
+    /// A write at a disconnected replica was retried at another replica.
     RetryAfterTimeout,
     /// A write was retried after it had been removed.
     RetryAfterRemoval,
@@ -83,26 +89,27 @@ pub enum Situation {
     RetryWhileBootstrapping,
     /// A write was retried after its `expires_at`.
     RetryAfterDeadline,
-    /// Two subjects used the same idempotency key.
+    /// Two access token subjects used the same idempotency key.
     KeySharedBySubjects,
-    /// A removal with `dayfly-observed` left a later write alone.
+    /// A removal with `dayfly-observed` kept a write that the observed read had not seen.
     ObservedRemoval,
     /// A bounded counter rejected a decrement.
     SoldOut,
-    /// A view with rows was compared with the data.
+    /// A non-empty view was compared with the stored values.
     ViewCompared,
-    /// A trigger wrote.
+    /// A trigger fired and performed its write.
     TriggerFired,
     /// A replica started from an old checkpoint.
     RestartFromCheckpoint,
     /// A replica was frozen for longer than the retention.
     LongFreeze,
-    /// After an upgrade, a read had to omit a write whose TTL was set before it. Not in `ALL`.
+    /// After an upgrade, a read had to omit an expired write whose TTL was set before the upgrade.
+    /// Not part of `ALL`, since it needs two versions.
     ReadOfTtlFromMixedCluster,
 }
 
 impl Situation {
-    /// All situations that occur without an earlier version.
+    /// All situations that can occur in a single-version cluster.
     pub const ALL: [Self; 21] = [
         Self::Read,
         Self::ExactRead,
@@ -131,13 +138,15 @@ impl Situation {
 /// The results of one or more seeds.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// How many seeds ran.
+    /// Number of seeds that ran.
     pub seeds: u64,
-    /// For each broken rule, the seeds that broke it and a description of the first violation.
+    /// For each violated rule, the seeds that violated it and a description of each seed's first
+    /// violation.
     pub violations: BTreeMap<Rule, BTreeMap<u64, String>>,
-    /// How often each situation occurred.
+    /// Number of occurrences of each situation.
     pub situations: BTreeMap<Situation, u64>,
-    /// Exact reads by type name. The type of a field is counted as `map` or `pair`, too.
+    /// Number of `ExactRead` situations by type name. A read of a field counts for both the field's
+    /// type and the enclosing `map` or `pair`.
     pub exact_reads: BTreeMap<&'static str, u64>,
 }
 
@@ -161,7 +170,7 @@ impl Report {
         }
     }
 
-    /// Replaces the directory with one that has the whole history of each violation.
+    /// Recreates `directory` with one file per violation, which holds its full history.
     pub fn save_histories(&self, directory: &Path) -> io::Result<()> {
         if directory.exists() {
             fs::remove_dir_all(directory)?;
@@ -175,13 +184,13 @@ impl Report {
         Ok(())
     }
 
-    /// The situations that never occurred.
+    /// Returns the situations that no seed reached.
     pub fn missing_situations(&self) -> Vec<Situation> {
         Situation::ALL.into_iter().filter(|situation| !self.situations.contains_key(situation)).collect()
     }
 }
 
-/// Prints the end of the shortest history for each broken rule, and then the counts.
+/// Prints the end of the shortest history for each violated rule, followed by the counts.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (rule, seeds) in &self.violations {

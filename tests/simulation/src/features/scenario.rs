@@ -1,4 +1,4 @@
-//! The course of one seed, and the loop over many.
+//! Runs the random workload of one seed, and many seeds in parallel.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -29,10 +29,10 @@ use crate::plan::Plan;
 
 const STEPS: u64 = 120;
 const KEYS: usize = 6;
-/// The key that triggers wait for: a `gcounter` without TTLs or removals.
+/// Index of the key that triggers watch: a `gcounter` without TTLs or removals.
 pub const LEVEL: usize = 0;
 
-/// The state of one seed.
+/// The simulated cluster and the reference model for one seed.
 pub struct Scenario<'m> {
     pub seed: u64,
     pub cluster: Cluster<'m>,
@@ -41,39 +41,40 @@ pub struct Scenario<'m> {
     pub report: Report,
     pub keys: Vec<Key>,
     pub items: Vec<Item>,
-    /// The key that most requests go to at the moment, so that they interact.
+    /// Index of the key that currently receives most requests, so that they conflict.
     pub focus: usize,
     pub requests: Vec<ClientRequest>,
-    /// Decrements that wait for a lease.
+    /// Bounded counter decrements that are waiting for a counter lease.
     pub held: Vec<Attempt>,
-    /// The last read of each key that can serve as `dayfly-observed`.
+    /// A recent read of each key, by key index, for use in `dayfly-observed`.
     pub observations: BTreeMap<usize, Observation>,
     pub triggers: Vec<Trigger>,
-    /// Indexed like the nodes of the cluster.
+    /// The model's knowledge of each replica, indexed by node id.
     pub members: Vec<Member>,
-    /// The replica that is never stopped, and is away only briefly.
+    /// The anchor replica, which keeps the data alive: it is never killed, and its faults are
+    /// short.
     pub anchor: NodeId,
     /// For each item, the events that may have reached the broker.
     pub published: Vec<EventSet>,
     pub checkpoints: Vec<Checkpoint>,
     /// Whether a replica of the earlier version may still be a member.
     pub is_mixed: bool,
-    /// When the upgrade was complete, or 0.
+    /// The time at which the rolling upgrade completed, or 0 if it has not.
     pub upgraded_at: u64,
     /// Whether the broker loses frames.
     pub is_lossy: bool,
     pub entry_trace: Option<EntryTrace>,
-    /// The key of the first violation that concerns one.
+    /// Index of the key in the first violation that concerns a specific key.
     broken_key: Option<usize>,
-    /// What happened, with the key that it concerns, if only one.
+    /// Log lines of the run, each with the index of its key if it concerns exactly one.
     log: Vec<(Option<usize>, String)>,
     started_at: u64,
 }
 
-/// Runs the seeds on all cores.
+/// Runs the seeds in parallel on all CPU cores and merges their reports.
 ///
-/// With `earlier`, each cluster starts with replicas of that version, runs both for a third
-/// of the steps, and then completes the upgrade.
+/// With `earlier`, each cluster starts with replicas of that version, runs both versions for a
+/// third of the steps, and then completes the upgrade.
 pub fn run_seeds(seeds: Range<u64>, earlier: Option<&dyn Maker>) -> Report {
     let next = AtomicU64::new(seeds.start);
     let work = || {
@@ -91,7 +92,8 @@ pub fn run_seeds(seeds: Range<u64>, earlier: Option<&dyn Maker>) -> Report {
     })
 }
 
-/// A seed that fails runs again, to add the stored entries of its key to the history.
+/// Runs one seed. If it finds a violation on a key, runs it again to add that key's stored entries
+/// to the history.
 fn run_seed(seed: u64, earlier: Option<&dyn Maker>) -> Report {
     let scenario = run_scenario(Scenario::new(seed, earlier));
     let Some(key) = scenario.broken_key else { return scenario.report };
@@ -112,7 +114,7 @@ fn run_scenario(mut scenario: Scenario<'_>) -> Scenario<'_> {
     scenario
 }
 
-/// Marks the error that ends a seed whose replicas do not converge.
+/// Error context for a seed whose replicas do not converge.
 #[derive(Debug)]
 pub struct NotConverged;
 
@@ -158,7 +160,7 @@ impl<'m> Scenario<'m> {
             let common = [DataType::PnCounter, DataType::BCounter, DataType::Map];
             let types: &[DataType] = if keys.len() == 1 { &common } else { &DataType::ALL };
             let data_type = pick(&mut rng, types);
-            // The bound of a `bcounter` rests on a broker that loses no confirmed frame.
+            // A `bcounter` only keeps its bound if the broker loses no confirmed frame.
             if data_type != DataType::BCounter || plan.loss == 0 {
                 keys.push(Key::draw(&mut rng, keys.len(), data_type, &mut items));
             }
@@ -212,7 +214,8 @@ impl<'m> Scenario<'m> {
         self.converge()?;
         self.raise_level()?;
         self.cluster.plan.quieten();
-        // Long enough for most items to expire and be freed, and for more writers to be folded.
+        // Wait long enough for most items to expire and be garbage-collected, and for more writers
+        // to be folded.
         for pause_ms in [5_000, 50_000] {
             self.pass(pause_ms)?;
             self.converge()?;
@@ -251,7 +254,8 @@ impl<'m> Scenario<'m> {
         self.pass(pause_ms)
     }
 
-    /// Advances to just before, at or just after a deadline of the key in focus, and uses the key.
+    /// Advances the time to around the next deadline of the `focus` key, then reads or writes the
+    /// key.
     fn pass_to_next_deadline(&mut self, node: NodeId) -> Result<()> {
         let clock = self.clock(node);
         let events = self.keys[self.focus].items.iter().flat_map(|item| &self.items[*item].events);
@@ -277,7 +281,7 @@ impl<'m> Scenario<'m> {
         self.items[item].judge(self.limits, self.viewpoint(node, item))
     }
 
-    /// Sends a request, and returns the response with its body, which is `null` if it is empty.
+    /// Sends a request and returns the response with its parsed JSON body (`null` if empty).
     pub fn send(&mut self, node: NodeId, request: &Request) -> Result<(Response, Value)> {
         let response = self.cluster.ask(node, request)?;
         self.notice_reset(node);
@@ -293,7 +297,7 @@ impl<'m> Scenario<'m> {
         Ok(self.send(node, &Request { query: query.into(), ..get_request(path) })?.1)
     }
 
-    /// Milliseconds since the start of the seed.
+    /// Converts the timestamp `at` to milliseconds since the start of the run.
     pub fn elapsed(&self, at: u64) -> i64 {
         at as i64 - self.started_at as i64
     }
@@ -303,7 +307,7 @@ impl<'m> Scenario<'m> {
         self.log.push((key, format!("{:>8} {text}", self.elapsed(self.cluster.now))));
     }
 
-    /// Records a violation with the history of its key and all faults.
+    /// Records a violation, together with the log lines about its key and about faults.
     pub fn violate(&mut self, rule: Rule, key: Option<usize>, problem: &str) {
         let plan = &self.cluster.plan;
         let mut text = format!(

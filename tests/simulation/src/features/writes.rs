@@ -1,4 +1,5 @@
-//! Random write requests and their retries, and the events that their responses reveal.
+//! Sends random write requests and retries, checks their responses, and records the successful
+//! attempts in the model.
 
 use anyhow::Result;
 use dayfly_core::cell::DataType;
@@ -16,9 +17,9 @@ use crate::client::header;
 use crate::drawn::pick;
 use crate::node::{NodeId, Phase};
 
-/// The most values that an item gets. The amounts of a counter then stay below 2^48.
+/// Maximum number of values written to one item. Keeps a counter's increments below 2^48.
 const MAX_VALUES: u32 = 24;
-/// The most attempts of a request that can write. It is less than `RADIX`.
+/// Maximum number of successful attempts per request. Must be less than `RADIX`.
 const MAX_ATTEMPTS: usize = 3;
 
 #[derive(Clone, Copy, Debug)]
@@ -28,18 +29,19 @@ enum Ttl {
     Never,
 }
 
-/// One operation of a request.
+/// One operation of a write request, with the indexes of the key and items that it affects.
 #[derive(Clone, Debug)]
 struct Operation {
     key: usize,
     items: Vec<usize>,
-    /// As in [`Event::value`].
+    /// The amount or value to write, or `None` for a removal.
     value: Option<i64>,
     ttl: Option<Ttl>,
     json: Value,
 }
 
-/// Every other request has a sequenced key, as client libraries send them.
+/// Returns whether the request uses a sequenced idempotency key, as the client libraries do. Every
+/// second request does.
 fn is_sequenced(request: usize) -> bool {
     request % 2 == 1
 }
@@ -52,7 +54,7 @@ fn idempotency_key(request: usize) -> String {
 #[derive(Clone, Debug)]
 pub struct Observation {
     pub context: String,
-    /// For each item of the run.
+    /// The replica's events and clock at the time of the read, indexed by item.
     pub viewpoints: Vec<Viewpoint>,
     pub at: u64,
 }
@@ -64,19 +66,20 @@ pub struct ClientRequest {
     operations: Vec<Operation>,
     observation: Option<Observation>,
     is_retryable: bool,
-    /// Whether other requests have used its idempotency key.
+    /// Whether the test has already sent a different request with the same idempotency key.
     is_key_reused: bool,
 }
 
-/// A request at one replica.
+/// One attempt to execute a request at one replica.
 #[derive(Clone, Debug)]
 pub struct Attempt {
     pub node: NodeId,
     request: usize,
     lease: Option<String>,
-    /// The node's `tick_order` at the last repetition. It changes with each call.
+    /// The node's `timer_generation` when the request was last sent. Every call into the node
+    /// changes it, which signals that the request should be sent again.
     asked: u64,
-    /// Whether its replica was connected when it arrived.
+    /// Whether the replica was connected to the broker when the request arrived.
     was_connected: bool,
 }
 
@@ -90,7 +93,7 @@ impl Scenario<'_> {
         if self.rng.below(6) == 0 {
             keys.push((self.focus + 1) % self.keys.len());
         }
-        // One value is left for `raise_level`.
+        // Reserve one value for `raise_level`.
         keys.retain(|key| {
             self.has_room(*key, 8)
                 && self.keys[*key].items.iter().all(|it| self.items[*it].values_drawn < MAX_VALUES - 1)
@@ -101,7 +104,7 @@ impl Scenario<'_> {
         }
         let request = self.add_request(operations);
         self.begin_attempt(node, request)?;
-        // A client times out at a disconnected replica, and tries another one.
+        // Simulate a client that times out at a disconnected replica and retries at another.
         let is_timeout = self.members[node.0].fault.is_some();
         if self.requests[request].is_retryable && self.rng.below(12) < if is_timeout { 8 } else { 1 } {
             let other = pick(&mut self.rng, &self.cluster.in_phase(Phase::Awake));
@@ -111,7 +114,8 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    /// Increments the key that triggers wait for by more than all earlier increments together.
+    /// Increments the counter that triggers watch by more than all earlier increments together, so
+    /// that every pending trigger fires.
     pub fn raise_level(&mut self) -> Result<()> {
         let operation = self.draw_operation(self.anchor, LEVEL);
         let request = self.add_request(vec![operation]);
@@ -129,7 +133,8 @@ impl Scenario<'_> {
         }
         let (value, mut json) = self.draw_value(item);
         let address = self.items[item].address.clone();
-        // An ignored addition sets no TTL, and the model cannot always tell that it is ignored.
+        // Re-adding a removed `twopset` element is ignored and sets no TTL. The model cannot always
+        // know whether that happened, so send no TTL.
         let is_final =
             address.leaf == DataType::TwoPSet && self.items[item].events.iter().any(|it| it.value == Some(OFF));
         let ttl = (self.keys[key].has_ttls && !is_final).then(|| self.draw_ttl(node)).flatten();
@@ -138,7 +143,7 @@ impl Scenario<'_> {
             Ttl::At(at) => ("expires_at", json!(at)),
             Ttl::Never => ("expires_in", Value::Null),
         });
-        // The TTL of a map's field can also stand beside `update`.
+        // The TTL of a map field can also be specified at the top level, next to `update`.
         let is_outside =
             self.keys[key].data_type == DataType::Map && address.fields.len() == 1 && self.rng.below(2) == 0;
         if let Some((name, ttl)) = member.clone().filter(|_| !is_outside) {
@@ -159,7 +164,7 @@ impl Scenario<'_> {
         let (elements, serial) = (json!([item.address.element]), i64::from(number) + 1);
         let count = |amount: i64| (amount, json!({ if amount < 0 { "decrement" } else { "increment" }: amount.abs() }));
         let set = |value: i64| (value, json!({ "set": value }));
-        // Most values beat all earlier ones.
+        // Make most values a new extreme, so that they change a max or min register.
         let extreme = if is_negative { serial } else { 100 + serial };
         match item.address.leaf {
             BCounter => count(pick(&mut self.rng, &[2, 3, 5, 7, -1, -2, -3, -4, -6])),
@@ -186,7 +191,8 @@ impl Scenario<'_> {
         }
     }
 
-    /// Removes the item as an element, with one of the fields around it, or with the whole key.
+    /// Generates a removal that covers the item: of the set element, of an enclosing map field, or
+    /// of the whole key.
     fn draw_removal(&mut self, key: usize, item: usize) -> Operation {
         let (address, owner) = (&self.items[item].address, &self.keys[key]);
         let (items, json) = if address.leaf == DataType::OrSet && self.rng.below(3) > 0 {
@@ -231,7 +237,7 @@ impl Scenario<'_> {
         self.requests.len() - 1
     }
 
-    /// Retries a recent request or one of any age.
+    /// Retries a random request, chosen either from the last three or from all retryable ones.
     pub fn retry_some_request(&mut self, node: NodeId) -> Result<()> {
         let retryable: Vec<usize> = (0..self.requests.len()).filter(|it| self.requests[*it].is_retryable).collect();
         let count = pick(&mut self.rng, &[3, usize::MAX]).min(retryable.len());
@@ -242,7 +248,8 @@ impl Scenario<'_> {
         self.retry(node, request)
     }
 
-    /// Retries a sample of all requests at a replica that has none of their idempotency keys yet.
+    /// Starts a new replica, which has no idempotency keys yet, and retries a sample of all
+    /// requests there.
     pub fn retry_after_folding(&mut self) -> Result<()> {
         let node = self.start_replica(None)?;
         for request in 0..self.requests.len() {
@@ -272,7 +279,8 @@ impl Scenario<'_> {
         self.begin_attempt(node, request)
     }
 
-    /// One item of the request, and the attempts that it has recorded.
+    /// Returns the index of the request's first item, and the request's attempts recorded for that
+    /// item.
     fn attempts_of(&self, request: usize) -> (usize, EventSet) {
         let item = self.requests[request].operations[0].items[0];
         (item, self.items[item].attempts_of(request))
@@ -282,7 +290,7 @@ impl Scenario<'_> {
         self.requests[request].operations.iter().any(|it| matches!(it.ttl, Some(Ttl::At(at)) if at <= self.clock(node)))
     }
 
-    /// Repeats the requests that wait for a lease, as a host does after each call.
+    /// Resends the requests that are waiting for a counter lease, as a host does after each call.
     pub fn repeat_held_requests(&mut self) -> Result<()> {
         if self.held.is_empty() {
             return Ok(());
@@ -361,7 +369,8 @@ impl Scenario<'_> {
             Ttl::At(at) => at,
             Ttl::Never => NEVER,
         });
-        // An `ivar` has the TTL of the claim that won, even if that is none.
+        // An `ivar` takes the TTL of the winning write, so a write without a TTL counts as setting
+        // `NEVER`.
         let is_claim = operation.value.is_some() && self.items[operation.items[0]].address.leaf == DataType::IVar;
         deadline.or(is_claim.then_some(NEVER))
     }
@@ -380,9 +389,9 @@ impl Scenario<'_> {
             unexpired.must =
                 (seen.must & unexpired.may).filter(|it| judge.attempts(it).all(|it| !judge.may_be_expired(it)));
             if observation.is_some() {
-                // A read has not observed what was already removed or overwritten. Nor does its
-                // context cover a first attempt that had arrived ahead of its writer's other
-                // frames, or an increment that is part of a total that had.
+                // A read does not observe writes that were already removed or overwritten. Its
+                // context also omits a first attempt that arrived ahead of its writer's earlier
+                // frames, and any increment included in a total that arrived out of order.
                 let may_be_erased = |write| seen.may.any(|other| judge.may_erase(other, write));
                 let may_be_duplicate = |it| !((judge.event(it).seen.may & judge.attempts(it)) - seen.must).is_empty();
                 let may_be_ahead = (seen.may - seen.must) & item.writes;
@@ -423,7 +432,8 @@ impl Scenario<'_> {
                 known_at_stop: None,
             };
             let is_retry = !item.attempts_of(request).is_empty();
-            // The idempotency record of an older version does not list the items that it changed.
+            // An idempotency record written by an older version does not list the items that the
+            // request changed.
             let was_mixed = item.attempts_of(request).any(|first| item.events[first].at < self.upgraded_at);
             let may_skip = matches!(item.address.leaf, GSet | TwoPSet | MaxRegister | MinRegister | IVar);
             if !is_retry {
@@ -460,11 +470,12 @@ impl Scenario<'_> {
         if item.address.leaf == DataType::IVar && !judge.fates().required.is_empty() {
             self.violate_item(judge.rule_for_loss(), index, &format!("r{} overwrites an ivar", node.0));
         } else if item.address.leaf == DataType::BCounter && value < 0 && !judge.has_open_deletion_race() {
-            // Leases make every earlier sale count, unless the counter is deleted or expires.
+            // Counter leases ensure that a replica accounts for every earlier decrement, unless the
+            // counter was deleted or expired.
             if item.removals.is_empty() && judge.fates().intact == item.writes & judge.known.may {
                 let sales = item.writes.filter(|write| judge.value(write) < 0);
                 judge.known.add(sales);
-                // A sale may be covered by increments that only its own replica had.
+                // A decrement may have been backed by increments that only its own replica had.
                 sales.iter().for_each(|sale| judge.known.may |= judge.event(sale).seen.may & item.writes);
             }
             let stock = *judge.sum_range(&judge.fates()).end();
@@ -482,7 +493,8 @@ impl Scenario<'_> {
         is_known: bool,
         was_connected: bool,
     ) -> Result<()> {
-        // The rights of decrements whose outcome the replica has not received cannot be sold.
+        // Rights stay locked for decrements whose outcome the replica has not received, so they are
+        // not available to this request.
         let mut locked = 0;
         for key in self.requests[request].operations.iter().map(|it| it.key).collect::<Vec<usize>>() {
             locked += self.get(node, &self.keys[key].path(), "")?["locked"].as_i64().unwrap_or(0);
@@ -548,11 +560,13 @@ impl Scenario<'_> {
         if body["error"]["code"] != "key_reused" && body["error"]["code"] != "not_yet" {
             self.violate(Rule::KeyScope, None, &format!("r{} responds to a reused key with {body}", node.0));
         }
-        // Older members know no scopes, and sequenced keys have none.
+        // Older members do not scope idempotency keys by subject, and sequenced keys are never
+        // scoped.
         if self.is_mixed || is_sequenced(request) {
             return Ok(());
         }
-        // Each subject has its own keys, and the second attempt of each is a retry.
+        // Each subject has separate idempotency keys: the first two requests apply, and the third
+        // is a retry.
         for (subject, total) in [(0, 1), (1, 2), (0, 2)] {
             let (response, body) = self.send_as(node, subject, http.clone())?;
             if response.status != 503 && body["value"] != total {

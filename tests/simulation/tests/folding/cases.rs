@@ -1,4 +1,4 @@
-//! The hard cases of folding.
+//! Edge cases of folding: concurrent folds, deletions, outages, old checkpoints and wrong clocks.
 
 use dayfly_core::cell::{Cell, DataType};
 use dayfly_core::effect::{Receipt, Verdict};
@@ -11,10 +11,10 @@ use serde_json::Value;
 use super::{COUNTER, RETENTION_MS, World, plan, token};
 use crate::{operate, value};
 
-/// By then what was written is summed, and its writers are retired.
+/// Time after which earlier writes have been folded into a sum and their writers retired.
 const FOLDED_MS: u64 = 4 * RETENTION_MS;
 
-/// Two replicas, and three dead ones that have counted 1, 2 and 4.
+/// Starts two replicas, plus three that add 1, 2 and 4 to the counter and are then killed.
 fn pair() -> (World, NodeId, NodeId) {
     let (mut world, a) = World::new(1, plan());
     let b = world.start();
@@ -27,7 +27,8 @@ impl World {
         self.store(id).sums(&Cell::of_key("n", COUNTER)).count()
     }
 
-    /// From now on a replica receives only what `passes`, and what it sends to itself.
+    /// Drops all frames between replicas except those for which `passes` returns `true`. Frames
+    /// that a replica sends to itself are always delivered.
     fn let_pass(&mut self, passes: impl Fn(&Body) -> bool + 'static) {
         self.cluster.filter = Some(Box::new(move |it| {
             let body = Frame::decode(it.body, "simulated").expect("a frame").body;
@@ -74,13 +75,13 @@ fn sequenced_keys_do_not_keep_dead_writers_from_being_folded() {
     world.pass(2 * FOLDED_MS);
     world.assert_count(120);
     let left = world.store(a).writer_ids().filter(|writer| !writer.is_for_folding()).count();
-    // The sum stays with one of them.
+    // One writer remains, because the sum is anchored to its total.
     assert!(left <= 1, "{left} writers are left");
 }
 
 #[test]
 fn two_replicas_that_fold_at_once_count_once() {
-    // At first their sums differ; later they are equal.
+    // With the short partition the two replicas' sums differ; with the longer one they are equal.
     for apart_ms in [0, RETENTION_MS / 2] {
         let (mut world, a, b) = pair();
         world.let_pass(|_| false);
@@ -133,7 +134,8 @@ fn nothing_is_folded_that_some_member_has_not_seen() {
 
 #[test]
 fn a_replica_that_is_cut_off_for_longer_than_the_retention_loses_nothing() {
-    // It returns before its writer is proposed, summed and retired, and after.
+    // Vary the outage, so that the replica reconnects before and after each step of folding its
+    // writer: proposal, sum and retirement.
     for halves in 1..12 {
         let (mut world, a, b) = pair();
         world.set(a, "name", 1);
@@ -142,7 +144,7 @@ fn a_replica_that_is_cut_off_for_longer_than_the_retention_loses_nothing() {
         world.cut_off(b);
         world.count(b, 16);
         world.set(b, "name", 2);
-        // Its client gives up, and tries elsewhere.
+        // The client times out at the disconnected replica and retries at the connected one.
         let keyed = halves % 2 == 0;
         for id in if keyed { vec![b, a] } else { vec![a] } {
             assert_eq!(world.write(id, Deed::Count(64), ("idempotency-key", "retried")).status, 200);
@@ -172,7 +174,8 @@ fn a_replica_compares_its_state_after_a_long_outage_before_it_folds() {
         world.count(a, 16);
         world.pass(2 * RETENTION_MS);
         let root = world.store(b).root();
-        // Only the responses to its own requests can show it what it lacks.
+        // Block deltas, so that the replica can only learn of missed writes through its own repair
+        // requests.
         world.let_pass(|body| matches!(body, Body::Probe(_) | Body::Ask(_) | Body::Answer(_) | Body::Near(_)));
         world.cluster.reconnect(b);
         world.until("it changes", |world| world.store(b).root() != root);
@@ -188,7 +191,8 @@ fn what_was_under_way_when_the_outage_began_counts_once() {
         let (mut world, a, b) = pair();
         world.set(a, "name", 1);
         world.pass(100);
-        // The first write arrives and the others do not, which their replica cannot tell apart.
+        // The first write reaches the broker and the later ones do not. None is confirmed, so the
+        // replica cannot distinguish them.
         world.cluster.plan.confirm_ms = 1 << 40;
         world.count(b, 8);
         world.pass(100);
@@ -271,7 +275,8 @@ fn checkpoints_of_any_age_come_back_without_effect() {
     for parts in &checkpoints {
         let id = world.start_with(parts, 0);
         assert_eq!(value(&mut world.cluster, id, "n", COUNTER), 19);
-        // As an instance on Spin reads its store again.
+        // Also load the checkpoint into a running replica, as a Spin instance does when it rereads
+        // its store.
         parts.iter().for_each(|part| world.cluster.load(a, part).expect("a part"));
         assert_eq!(value(&mut world.cluster, a, "n", COUNTER), 19);
         world.assert_value("gone", DataType::LwwRegister, Value::Null);

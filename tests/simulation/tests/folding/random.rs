@@ -1,7 +1,8 @@
-//! Folding under all faults at once, for twenty retentions a seed. `DAYFLY_SEEDS` and `DAYFLY_FIRST_SEED` as in `random.rs`, a tenth
-//! as many.
+//! Tests folding under random faults, for twenty retention periods per seed. Runs a tenth of
+//! `DAYFLY_SEEDS` seeds, starting at `DAYFLY_FIRST_SEED`.
 //!
-//! The founder stays, and a replica is killed or frozen only when the founder has its writes. So every accepted write has to count.
+//! The first replica never stops, and other replicas are only killed or frozen once it has their
+//! writes. Every accepted write must therefore survive.
 
 use std::collections::BTreeMap;
 
@@ -22,12 +23,13 @@ const FOUNDER: NodeId = NodeId(0);
 struct Storm {
     world: World,
     chance: Chance,
-    /// The sum of all increments of `n`.
+    /// The sum of all increments of the counter `n`.
     total: i64,
-    /// Keys that are written one after the other, with their values.
+    /// The expected values of the keys that are only written sequentially. `None` means deleted or
+    /// absent.
     keys: BTreeMap<(String, DataType), Option<i64>>,
     checkpoints: Vec<Vec<Vec<u8>>>,
-    /// When those come back that are frozen or cut off.
+    /// The frozen or disconnected replicas, each with the time at which it returns.
     away: BTreeMap<NodeId, u64>,
 }
 
@@ -88,7 +90,8 @@ impl Storm {
         let data_type = pick(&mut self.chance, &[DataType::GCounter, DataType::LwwRegister]);
         let name = format!("k{}", self.chance.below(6));
         let expected = self.keys.entry((name.clone(), data_type)).or_default();
-        // Numbers are large and random, so whoever reads the last value has all writes.
+        // Only write at a replica that has all earlier writes to the key. The values are large and
+        // random, so reading the expected value proves that.
         if value(&mut self.world.cluster, id, &name, data_type).as_i64() != *expected {
             return;
         }
@@ -109,7 +112,7 @@ impl Storm {
         }
     }
 
-    /// Gives how many writers were folded, and how many ids inherited.
+    /// Runs the seed. Returns the numbers of folded writers and of inherited writer ids.
     fn run(mut self) -> [u64; 2] {
         let end = self.world.cluster.now + 20 * RETENTION_MS;
         while self.world.cluster.now < end {
@@ -144,5 +147,5 @@ fn random_clusters_fold_and_stay_exact() {
     }
     println!("folded, inherited: {counts:?}");
     assert!(failed.is_empty(), "these seeds fail: {failed:?}");
-    assert!(counts.iter().all(|count| *count > 0), "something was never tried");
+    assert!(counts.iter().all(|count| *count > 0), "a coverage counter is zero");
 }

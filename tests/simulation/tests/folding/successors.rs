@@ -1,4 +1,4 @@
-//! Many short lives: writer ids that are handed on, and tokens that stay short.
+//! Tests that many short-lived replicas reuse writer ids, and that session tokens stay short.
 
 use dayfly_simulation::client::read_request;
 use dayfly_simulation::plan::Plan;
@@ -8,7 +8,7 @@ use super::{COUNTER, World, plan, token};
 
 #[test]
 fn replicas_that_leave_in_good_order_share_their_writer_ids() {
-    // Each frame arrives twice, and two successors come for one id.
+    // Duplicate every frame, and let two new replicas compete for each released writer id.
     let (mut world, first) = World::new(1, Plan { duplication: 1_000, ..plan() });
     for round in 0..20 {
         let ids: Vec<_> = (0..if round == 0 { 1 } else { 2 }).map(|_| world.start()).collect();
@@ -41,7 +41,7 @@ fn a_successor_that_lacks_the_last_write_takes_a_fresh_id() {
 fn a_token_stays_short_and_covers_all_writes_of_its_client() {
     let (mut world, first) = World::new(1, plan());
     let reader = world.start();
-    // The reader misses the first write, and cannot repair that.
+    // The reader misses the first write, and cannot repair because its publishes fail.
     world.cluster.gate = Some(Box::new(move |id, _| id != reader));
     world.cluster.filter = Some(Box::new(|it| it.to != Some("r1")));
     let mut context = token(&world.write(first, Deed::Count(1), ("", "")));

@@ -1,4 +1,4 @@
-//! The hard cases of TTLs that depend on the timing of frames.
+//! Edge cases of TTLs that depend on the timing of frames.
 
 use dayfly_core::effect::Part;
 use dayfly_simulation::node::NodeId;
@@ -15,7 +15,7 @@ fn increment(by: u64, expires_in: Option<u64>) -> dayfly_core::http::Request {
     request("POST", "/v1/data/gcounter/k", &body)
 }
 
-/// Increments `fired` once `k` exists.
+/// Builds a trigger definition that increments `fired` once the counter `k` reaches 1.
 fn trigger() -> dayfly_core::http::Request {
     let when = json!({ "type": "gcounter", "key": "k", "until": 1 });
     request("PUT", "/v1/triggers/t", &json!({ "when": when, "write": [change("gcounter", "fired", 1)] }))
@@ -32,8 +32,8 @@ impl World {
     }
 }
 
-/// The frames of an outage are sent again one by one. A collection between two of them must not
-/// remove the deadline that the total in the other depends on.
+/// After an outage, the queued frames are retransmitted one by one. Garbage collection between two
+/// of them must not remove the deadline in the first frame, which the second frame's total needs.
 #[test]
 fn a_backlog_of_expired_writes_leaves_nothing_behind() {
     for seed in 0..40 {
@@ -44,7 +44,7 @@ fn a_backlog_of_expired_writes_leaves_nothing_behind() {
             world.write(cut_off, write);
             world.pass(4_000);
         }
-        // Other items expire at every round, so that a collection is always about to begin.
+        // Keep other keys expiring, so that garbage collection is always about to run.
         for round in 0..12 {
             let write = json!({ "increment": 1, "expires_in": 1 });
             world.write(connected, request("POST", &format!("/v1/data/gcounter/other-{round}"), &write));
@@ -59,7 +59,8 @@ fn a_backlog_of_expired_writes_leaves_nothing_behind() {
 #[test]
 fn an_offset_that_a_delayed_frame_suggests_does_not_postpone_expiry() {
     let (mut world, [first]) = World::new(0, plan());
-    // To `first`, this replica's single request looks the same as one that was 10 s late.
+    // For `first`, one frame from a replica whose clock is 10 s behind is indistinguishable from a
+    // frame delayed by 10 s.
     world.start(-10_000);
     world.pass(1_000);
     assert_eq!(world.read(first, "/v1/status")["clocks_off"][0]["name"], "r1");
@@ -68,7 +69,8 @@ fn an_offset_that_a_delayed_frame_suggests_does_not_postpone_expiry() {
     assert_eq!(world.count(first, "k"), 0);
 }
 
-/// A Spin instance reads the store again after an outage, one writer's part at a time.
+/// A Spin instance rereads its store after an outage, one part at a time. The intermediate states
+/// may show expired values, and must not fire a trigger.
 #[test]
 fn a_trigger_ignores_the_state_between_two_loaded_parts() {
     for is_reversed in [false, true] {
@@ -106,7 +108,8 @@ fn a_trigger_fires_on_loaded_state_without_peers() {
     assert_eq!(world.count(loader, "fired"), 1);
 }
 
-/// A replica writes TTLs in the older format until it knows all members.
+/// A replica writes TTLs in the older format until it knows all members, so it must also learn of
+/// the frozen ones.
 #[test]
 fn a_replica_that_starts_from_stored_state_learns_of_frozen_members() {
     let (mut world, [first, frozen]) = World::new(0, plan());

@@ -1,4 +1,5 @@
-//! The hard cases of bounded counters.
+//! Edge cases of bounded counters and their leases. The tests treat the counter as stock, and call
+//! a decrement a sale.
 
 use dayfly_core::http::Request;
 use dayfly_simulation::node::NodeId;
@@ -19,7 +20,7 @@ fn with_retention() -> Plan {
     plan
 }
 
-/// A cluster in which all know of so much stock.
+/// Creates a cluster in which every replica has the bounded counter `k` with the value `stock`.
 fn shop<const N: usize>(seed: u64, plan: Plan, stock: i64) -> (World, [NodeId; N]) {
     let (mut world, nodes) = World::new(seed, plan);
     world.write(nodes[0], by(stock));
@@ -34,7 +35,7 @@ impl World {
         self.status_of(ticket)
     }
 
-    /// Begins a decrement, and stops when its lease is out.
+    /// Starts a decrement, and runs until its counter lease has been published.
     fn lease(&mut self, node: NodeId, amount: i64) {
         self.send(node, by(-amount));
         self.until("the lease is published", |world| world.cluster.node(node).outgoing.is_empty());
@@ -47,10 +48,12 @@ fn of_those_who_want_the_last_rights_as_many_get_them_as_there_are() {
         let mut plan = Plan { lateness: 300, late_ms: 30, confirm_ms: 10, ..plan() };
         plan.config.combine_above = [32, 0][seed as usize % 2];
         let (mut world, nodes) = shop::<4>(seed, plan, 7);
-        // A first decrement waits for peers, which would hide the race.
+        // A replica's first decrement waits for its peers, which would hide the race, so do that
+        // one first.
         nodes.into_iter().for_each(|node| assert_eq!(world.sell(node, 1), 200));
         world.pass(1_000);
-        // With slow hosts a confirmation overtakes the leases in the inbox.
+        // With slow polling, a replica's confirmation arrives before the competing leases in its
+        // inbox.
         world.cluster.plan.poll_ms = [3, 3, 100][seed as usize % 3];
         let tickets = [nodes, nodes].concat().into_iter().map(|node| world.send(node, by(-1))).collect::<Vec<_>>();
         let mut statuses: Vec<u16> = tickets.into_iter().map(|ticket| world.status_of(ticket)).collect();
@@ -173,12 +176,13 @@ fn a_repeated_increment_is_not_sold_twice() {
     assert_eq!([world.sell(c, 6), world.sell(c, 5)], [409, 200]);
 }
 
-/// Sells all at the first replica while the frames to these are lost, as the fault explains, and then tries at each of them.
+/// Sells the whole stock at the first replica while `fault` makes `count` other replicas miss the
+/// frames. Then checks that each of those rejects a further decrement.
 fn sell_behind_the_backs_of(count: usize, fault: Fault) {
     for seed in 0..8 {
         let (mut world, [seller, others @ ..]) = shop::<4>(seed, plan(), 2);
         let absent = &others[..count];
-        // From now on none of them is a newcomer.
+        // Let each replica decrement once, so that its later decrements take the normal path.
         for node in others {
             world.write(node, by(1));
             assert_eq!(world.sell(node, 1), 200);
@@ -186,7 +190,8 @@ fn sell_behind_the_backs_of(count: usize, fault: Fault) {
         world.pass(1_000);
         absent.iter().for_each(|node| fault.begin(&mut world, *node));
         if fault == Fault::CutOff {
-            // The broker holds them for a connection that is no more.
+            // Drop their frames, as if the broker had delivered them to connections that are
+            // already dead.
             let names: Vec<String> = absent.iter().map(|node| world.cluster.node(*node).name.clone()).collect();
             world.cluster.filter = Some(Box::new(move |passing| names.iter().all(|name| passing.to != Some(name))));
         }
@@ -215,13 +220,14 @@ fn replicas_that_missed_the_same_frames_do_not_vouch_for_each_other() {
 #[test]
 fn a_newcomer_that_was_filled_by_a_peer_that_lags_does_not_sell_again() {
     let (mut world, [_lagging, seller]) = shop(1, plan(), 1);
-    // It gets no further in its inbox. Requests of newcomers come through the queue `anyone`, and so overtake that.
+    // The first replica stops receiving from its inbox. It still serves bootstrap requests, which
+    // arrive through the `anyone` queue, and so hands out stale state.
     world.cluster.filter = Some(Box::new(|passing| passing.to != Some("r0")));
     assert_eq!(world.sell(seller, 1), 200);
     world.pass(100);
     world.cluster.freeze(seller);
     let newcomer = world.start(0);
-    world.until("it is filled", |world| world.cluster.node(newcomer).serve_anyone);
+    world.until("the new replica has bootstrapped", |world| world.cluster.node(newcomer).serve_anyone);
     assert_eq!(world.stock(newcomer, "k"), [1, 0]);
     let ticket = world.send(newcomer, by(-1));
     world.pass(100);
@@ -242,8 +248,8 @@ fn after_a_restart_of_the_broker_all_sell_again_though_one_is_dead() {
 
 #[test]
 fn a_decrement_is_not_rejected_because_its_own_lease_has_ended() {
-    // A lease ends with the awake period in which it was taken, which may be before its request
-    // does.
+    // A counter lease expires with the awake period in which it was acquired, which may be before
+    // its request times out.
     for (offset_ms, events) in (0..20).flat_map(|step| (0..8).map(move |events| (step * 500, events))) {
         let (mut world, [seller, _]) = shop(0, plan(), 4);
         assert_eq!(world.sell(seller, 1), 200);

@@ -1,6 +1,8 @@
-//! Bounded counters and triggers under all faults at once. `DAYFLY_SEEDS` and `DAYFLY_FIRST_SEED` as in `random.rs`, a sixth as many.
+//! Tests bounded counters and triggers under random faults. Runs a sixth of `DAYFLY_SEEDS` seeds,
+//! starting at `DAYFLY_FIRST_SEED`.
 //!
-//! The founder is never killed, and is away for seconds at most. So confirmed writes survive and newcomers get them, as the bound demands.
+//! The first replica is never killed, and is unavailable for a few seconds at most. Confirmed
+//! writes therefore survive and reach new replicas, which bounded counters require.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,14 +21,14 @@ use crate::random::number;
 const FOUNDER: NodeId = NodeId(0);
 const STEPS: u64 = 400;
 const SHORT_RETENTION_MS: u64 = 60_000;
-/// Two bounded counters, and the counter that triggers wait for.
+/// The type and name of each key: two bounded counters, and the counter that triggers watch.
 const KEYS: [(&str, &str); 3] = [("bcounter", "k"), ("bcounter", "l"), ("gcounter", "n")];
 const N: usize = 2;
 
-/// An amount for each of [`KEYS`].
+/// One amount per entry of [`KEYS`].
 type Amounts = [i64; 3];
 
-/// Sums of increments and of decrements.
+/// The total increments and decrements of each key.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sums {
     added: Amounts,
@@ -45,25 +47,29 @@ impl Sums {
 struct Trigger {
     bound: u64,
     definition: Request,
-    /// The ids that its calls had; `None`: it writes.
+    /// The idempotency keys seen in the trigger's calls. `None` if its action is a write.
     ids: Option<BTreeSet<String>>,
 }
 
 struct Storm {
     world: World,
     chance: Chance,
-    /// Whether inboxes overflow, or are deleted at a farewell. The founder then never stops: one that has missed nothing must answer.
+    /// Whether inboxes may overflow or be deleted at shutdown. If so, the first replica gets no
+    /// faults, because some replica that missed no frame must be able to respond.
     drops: bool,
-    /// Whether publishes fail. Increments are not repeated then: one whose frame is lost, with its idempotency key, comes with its writer's
-    /// next total and counts twice for good.
+    /// Whether publishes may fail. If so, increments are never retried: when a frame and its
+    /// idempotency key are lost, the increment still arrives in its writer's next total and would
+    /// count twice permanently.
     fails: bool,
-    /// The requests without an answer, each with its number, which a repetition shares.
+    /// The requests that await a response, each with its request number (shared by retries) and
+    /// amounts.
     open: BTreeMap<Ticket, (u64, Amounts)>,
     numbers_applied: BTreeSet<u64>,
     applied: Sums,
-    /// The most that `n` can show: a replica that has missed frames may count a repeated increment twice for a moment.
+    /// Upper bound on the value of `n`. It includes retries, because a replica that missed frames
+    /// may briefly count an increment twice.
     shown: u64,
-    /// What each replica was asked since it last had nothing unsettled.
+    /// The amounts sent to each replica since it last had no unconfirmed writes.
     under_way: BTreeMap<NodeId, Sums>,
     away: BTreeMap<NodeId, (Fault, u64)>,
     triggers: BTreeMap<String, Trigger>,
@@ -135,7 +141,7 @@ impl Storm {
             97 if self.fails => {
                 for id in awake {
                     if !self.away.contains_key(&id) {
-                        // A restart of the broker.
+                        // Simulate a broker restart by disconnecting every replica briefly.
                         Fault::CutOff.begin(&mut self.world, id);
                         self.away.insert(id, (Fault::CutOff, now + 500 + self.chance.below(500)));
                     }
@@ -144,13 +150,13 @@ impl Storm {
             98 if self.drops && !self.away.is_empty() && !self.away.contains_key(&FOUNDER) => self.world.flood(FOUNDER),
             _ => {}
         }
-        // Mostly so little that the next step falls into the midst of a protocol.
+        // Most pauses are short, so that the next step interrupts a protocol in progress.
         let most_ms = pick(&mut self.chance, &[1, 5, 5, 20, 20, 100, 500, 4_000]);
         let pause_ms = self.chance.below(most_ms);
         self.pass(pause_ms);
     }
 
-    /// Sends a batch to the first replica, and now and then with the same idempotency key to the second too.
+    /// Sends a batch to `nodes[0]`, and sometimes also to `nodes[1]` with the same idempotency key.
     fn order(&mut self, number: u64, nodes: [NodeId; 2], amounts: Amounts) {
         let changes = KEYS.into_iter().zip(amounts).filter(|(_, by)| *by != 0);
         let mut request = batch(changes.map(|((data_type, name), by)| change(data_type, name, by)));
@@ -213,12 +219,13 @@ impl Storm {
             2 => Ok(reply(503, "")),
             3 => Ok(reply(307, &format!("https://other.example/{path}"))),
             4 => Ok(reply(307, &format!("https://unlisted.example/{path}"))),
-            _ => Err("no answer".into()),
+            _ => Err("no response".into()),
         };
         self.world.reply(node, &call, outcome);
     }
 
-    /// Lets time pass, and judges what has happened.
+    /// Advances the time by `ms`, then checks the new responses and trigger calls against the
+    /// invariants.
     fn pass(&mut self, ms: u64) {
         self.world.pass(ms);
         for (ticket, answer) in std::mem::take(&mut self.world.answers) {
@@ -253,13 +260,14 @@ impl Storm {
         }
     }
 
-    /// All stock that is not locked can be sold, and no more is locked or lost than the dead had under way. Gives what is locked.
+    /// Checks that exactly the unlocked stock of `KEYS[at]` can be sold, and that no more is locked
+    /// or lost than dead replicas had in flight. Returns the locked amount.
     fn sell_out(&mut self, at: usize) -> i64 {
         let of_dead = self.under_way.iter().filter(|(node, _)| !self.world.cluster.node(**node).lives());
         let (unsure, leased) = of_dead.fold((0, 0), |sums, (_, it)| (sums.0 + it.added[at], sums.1 + it.sold[at]));
         let (name, node) = (KEYS[at].1, pick(&mut self.chance, &self.world.cluster.living()));
         let ([value, locked], left) = (self.world.stock(node, name), self.applied.added[at] - self.applied.sold[at]);
-        assert!(locked <= leased, "{locked} of {name} are locked, {leased} were under way");
+        assert!(locked <= leased, "{locked} of {name} are locked, {leased} were in flight");
         let free = (value - locked).max(0);
         assert!(
             value >= left - unsure && free <= left,
@@ -273,7 +281,8 @@ impl Storm {
 
     fn fire_all(&mut self) {
         for trigger in self.triggers.values() {
-            // Its definition may have died with a replica.
+            // Define the trigger again, since its definition may have been lost with a killed
+            // replica.
             self.world.write(FOUNDER, trigger.definition.clone());
         }
         self.order(STEPS, [FOUNDER; 2], [0, 0, 1_000]);
@@ -292,7 +301,8 @@ impl Storm {
         }
     }
 
-    /// Gives how much was sold, how much stays locked, how many writers were folded, and how many frames inboxes dropped.
+    /// Runs the seed. Returns the amount sold, the amount still locked, the number of folded
+    /// writers and the number of frames dropped by inboxes.
     fn run(mut self) -> [u64; 4] {
         self.world.cluster.is_stormy = true;
         (0..STEPS).for_each(|number| self.step(number));
@@ -325,5 +335,5 @@ fn random_clusters_keep_their_bounds_and_fire_once() {
     }
     println!("sold, locked, folded, dropped: {counts:?}");
     assert!(failed.is_empty(), "these seeds fail: {failed:?}");
-    assert!(count < 30 || counts.iter().all(|count| *count > 0), "something was never tried");
+    assert!(count < 30 || counts.iter().all(|count| *count > 0), "a coverage counter is zero");
 }

@@ -1,4 +1,4 @@
-//! The hard cases of triggers.
+//! Edge cases of triggers: combiner faults, redefinitions, retried calls and redirects.
 
 use dayfly_core::http::Request;
 use dayfly_core::triggers::call::Call;
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{Fault, World, batch, change, define, header_of, keyed, plan, reply};
 
-/// Longer than any wait between two requests to fire.
+/// Longer than the longest interval at which a replica repeats its request to fire a trigger.
 const LONG_MS: u64 = 60_000;
 
 fn writing(by: i64) -> Request {
@@ -22,7 +22,7 @@ fn reach() -> Request {
     batch([change("gcounter", "n", 1)])
 }
 
-/// A cluster in which all have this trigger.
+/// Creates a cluster in which every replica has the given trigger definition.
 fn with<const N: usize>(seed: u64, trigger: Request) -> (World, [NodeId; N]) {
     let (mut world, nodes) = World::new(seed, plan());
     world.write(nodes[0], trigger);
@@ -37,7 +37,7 @@ impl World {
         self.calls.remove(0)
     }
 
-    /// How often the living have acted.
+    /// Returns the total number of times that the living replicas have fired a trigger.
     fn acts(&mut self) -> u64 {
         let living = self.cluster.living().into_iter();
         living.filter_map(|node| self.read(node, "/v1/status")["triggers"]["fired"].as_u64()).sum()
