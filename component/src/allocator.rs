@@ -1,16 +1,18 @@
-//! Keeps a few freed blocks of each small size for the next allocation, as glibc's `tcache` does.
+//! A global allocator that caches a few freed blocks of each small size, like glibc's `tcache`.
 //!
-//! A request allocates dozens of small blocks and frees them again. The standard allocator of this target splits and merges at each of
-//! them; it stays underneath, since that is what keeps a large store compact.
+//! Each request allocates and frees dozens of small blocks, and the default WebAssembly allocator
+//! splits and coalesces blocks every time. That allocator still backs the cache, because its
+//! coalescing keeps a large store compact.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::ptr::{self, null_mut};
 
 const ALIGN: usize = 8;
-/// Sizes are 4, 12, 20, … bytes, which the allocator underneath gives without waste.
+/// Number of size classes. The sizes are 4, 12, 20, … bytes, which the underlying allocator serves
+/// without padding.
 const CLASSES: usize = 66;
-/// Of each size; at most 70 kB in all.
+/// Number of freed blocks cached per size class, which adds up to at most 70 kB.
 const KEPT: usize = 4;
 
 struct Freed {
@@ -29,14 +31,15 @@ struct Caching;
 #[global_allocator]
 static ALLOCATOR: Caching = Caching;
 
-/// The class of a small block, and the layout of all blocks in it.
+/// Returns the size class of a small allocation and the layout shared by that class, or `None` if
+/// it is not cached.
 fn class_of(layout: Layout) -> Option<(usize, Layout)> {
     let class = Some((layout.size() + 3) / ALIGN).filter(|class| *class < CLASSES && layout.align() <= ALIGN)?;
     Some((class, Layout::from_size_align(class * ALIGN + 4, ALIGN).ok()?))
 }
 
-// SAFETY: each block comes from `System` and returns to it with the layout of its class, which is as large and as aligned as any in the
-// class. A kept block is handed out once.
+// SAFETY: every block is allocated from and returned to `System` with its class's layout, whose
+// size and alignment suffice for any request in that class. A cached block is handed out only once.
 unsafe impl GlobalAlloc for Caching {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let Some((class, layout)) = class_of(layout) else { return unsafe { System.alloc(layout) } };
@@ -59,7 +62,8 @@ unsafe impl GlobalAlloc for Caching {
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: the caller promises a valid size, and a live block of this layout.
+        // SAFETY: the caller guarantees that `size` is valid and that `block` is a live allocation
+        // with `layout`.
         unsafe {
             let wanted = Layout::from_size_align_unchecked(size, layout.align());
             if class_of(layout).is_none() && class_of(wanted).is_none() {

@@ -1,5 +1,6 @@
-//! From the types that `wit-bindgen` makes of `wit/` to those of the core, and back: field by field, buffers moved.
-//! Structs are taken apart in full, so a field that is added on one side alone breaks the build.
+//! Converts between the types that `wit-bindgen` generates from `wit/` and the core's types.
+//! Buffers are moved, not copied. Structs are destructured in full, so that adding a field on only
+//! one side is a compile error.
 
 use dayfly_core::{config, effect, http, replica};
 

@@ -1,10 +1,11 @@
-//! The replica component: export glue only. Each export of `wit/` is one call of [`dayfly_core::replica::Replica`], with
-//! the time and the chance that the host gives through WASI. What the calls mean is written in `wit/`; what they do, in
-//! the core.
+//! The WebAssembly component that wraps a replica. Each export in `wit/` forwards to
+//! [`dayfly_core::replica::Replica`], passing the time and RNG that the host provides through WASI.
+//! The exports are documented in `wit/` and implemented in the core.
 //!
-//! A panic here is an error of the host (see `wit/lifecycle.wit`) or a bug. It traps. This target has nowhere to print
-//! its message to: what a host sees is the backtrace, so the functions' names are kept, and those that panic here are
-//! named for why.
+//! A panic traps, and indicates either a bug or a host that broke the contract in
+//! `wit/lifecycle.wit`. The component cannot print the panic message, so the host sees only a
+//! backtrace. Function names are therefore kept in the binary, and each function that panics is
+//! named after the cause.
 
 mod allocator;
 mod bindings {
@@ -32,23 +33,23 @@ use wasi::clocks::wall_clock;
 use wasi::random::random::get_random_u64;
 
 thread_local! {
-    /// The one replica of this instance; none before a `start` that succeeded. A component has one thread, and calls
-    /// are never concurrent, so borrows cannot overlap.
+    /// This instance's replica, or `None` until `start` succeeds. A component is single-threaded
+    /// and its calls never overlap, so borrows cannot conflict.
     static REPLICA: RefCell<Option<Box<Replica>>> = const { RefCell::new(None) };
-    /// None: no request needs a token.
+    /// The access token verifier, or `None` if authentication is disabled.
     static GATE: RefCell<Option<Gate>> = const { RefCell::new(None) };
-    /// Whether the replica is to keep the cluster from folding.
+    /// Whether the host has asked this replica to block folding in the cluster.
     static HOLDS_FOLDING: Cell<bool> = const { Cell::new(false) };
-    /// These three are kept until the replica starts.
+    /// This setting and the next two are held here until the replica starts.
     static KEY_LIMITS: Cell<Option<KeyLimits>> = const { Cell::new(None) };
     static TRIGGER_HOSTS: RefCell<Option<Hosts>> = const { RefCell::new(None) };
     static CLUSTER_KEYS: RefCell<Option<ClusterKeys>> = const { RefCell::new(None) };
 }
 
-/// What implements the exports. It holds nothing: exports are free functions, so their state is [`REPLICA`].
+/// Implements the WIT exports. They take no `self`, so their state lives in [`REPLICA`].
 struct Component;
 
-// Elsewhere linkers refuse the names of exports, and the crate is compiled for its lints alone.
+// Native linkers reject the export names. On those targets the crate is compiled only for linting.
 #[cfg(target_family = "wasm")]
 bindings::export!(Component with_types_in bindings);
 
@@ -260,7 +261,8 @@ impl overlay::Guest for Component {
     }
 }
 
-/// Has this instance be a replica from now on.
+/// Creates this instance's replica with `make`, and applies the settings that the host supplied
+/// earlier.
 fn begin(
     make: impl FnOnce(&mut Turn<'_>) -> Result<(Replica, dayfly_core::effect::Effects), String>,
 ) -> Result<lifecycle::Started, String> {
@@ -268,7 +270,8 @@ fn begin(
         if cell.is_some() {
             panic_was_started_again();
         }
-        // Boxed at once: each move of it touches stack pages, which then stay resident.
+        // Box the replica immediately: every move of the large struct touches stack pages, which
+        // then stay resident.
         let (mut replica, effects) = with_turn(|turn| make(turn).map(|(made, effects)| (Box::new(made), effects)))?;
         replica.set_cluster_keys(CLUSTER_KEYS.take().unwrap_or_default());
         replica.allow_calls(TRIGGER_HOSTS.take().unwrap_or_default());
@@ -282,7 +285,7 @@ fn begin(
     })
 }
 
-/// Runs a call on the started replica.
+/// Runs `call` on the replica. Panics if the replica has not been started.
 fn with_replica<T>(call: impl FnOnce(&mut Replica, &mut Turn<'_>) -> T) -> T {
     REPLICA.with_borrow_mut(|cell| match cell {
         Some(replica) => with_turn(|turn| call(replica, turn)),
@@ -290,7 +293,7 @@ fn with_replica<T>(call: impl FnOnce(&mut Replica, &mut Turn<'_>) -> T) -> T {
     })
 }
 
-/// Runs a call with the time of now and fresh chance, both from the host.
+/// Runs `call` with the host's current time and RNG.
 fn with_turn<T>(call: impl FnOnce(&mut Turn<'_>) -> T) -> T {
     let now = wall_clock::now();
     let now_ms = now.seconds.saturating_mul(1000).saturating_add(u64::from(now.nanoseconds / 1_000_000));

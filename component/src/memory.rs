@@ -1,23 +1,27 @@
-//! Comparing memory eight bytes at a time.
+//! A `memcmp` that compares eight bytes at a time.
 //!
-//! For this target the compiler brings a `memcmp` that goes byte by byte. Keys often begin alike, and a search in an order of
-//! keys compares many of them: a replica that was filled spent a third of its time there.
+//! The compiler's built-in `memcmp` for WebAssembly compares byte by byte. Keys often share long
+//! prefixes and every index lookup compares many of them, so bootstrapping would spend a third of
+//! its time there.
 
 use std::cmp::Ordering;
 
-/// What the compiler calls wherever slices and strings are compared. It takes the place of the compiler's own, which gives way.
+/// Overrides the compiler's weak `memcmp` symbol, which is called for all slice and string
+/// comparisons.
 ///
 /// # Safety
-/// Both must point to so many bytes that can be read.
+/// Both pointers must be valid for reading `length` bytes.
 #[cfg(target_family = "wasm")]
 #[unsafe(no_mangle)]
 unsafe extern "C" fn memcmp(one: *const u8, other: *const u8, length: usize) -> i32 {
-    // SAFETY: as the caller promises. Slices of no bytes come with pointers that are not null.
+    // SAFETY: the caller guarantees that both ranges are readable. Pointers from empty slices are
+    // also non-null.
     let (one, other) = unsafe { (std::slice::from_raw_parts(one, length), std::slice::from_raw_parts(other, length)) };
     compare(one, other) as i32
 }
 
-/// The order of two slices of equal length. Nothing in here may compare slices, which would call `memcmp` again.
+/// Compares two slices of equal length lexicographically. Must not use slice comparison itself,
+/// which would recurse into `memcmp`.
 #[cfg_attr(not(target_family = "wasm"), allow(dead_code, reason = "other targets have a quick one"))]
 #[inline]
 fn compare(one: &[u8], other: &[u8]) -> Ordering {
@@ -26,7 +30,8 @@ fn compare(one: &[u8], other: &[u8]) -> Ordering {
     for (one, other) in ones.iter().zip(others) {
         let (one, other) = (u64::from_le_bytes(*one), u64::from_le_bytes(*other));
         if one != other {
-            // WebAssembly has no instruction that swaps bytes, so mask the first differing one.
+            // WebAssembly has no byte-swap instruction, so compare only the first differing byte by
+            // masking the rest.
             let mask = 0xff << ((one ^ other).trailing_zeros() & !7);
             return (one & mask).cmp(&(other & mask));
         }

@@ -1,8 +1,10 @@
-//! The HTTP API of `docs/reference/http-api.md` as a layer of its own: `parse` makes a checked `Call` of a request, `Answer`
-//! has the bytes of an answer. Neither knows a replica; what lies between is `replica.rs`.
+//! The HTTP API described in `docs/reference/http-api.md`. `parse` validates a request and turns it
+//! into an `ApiCall`, and `ApiResponse` builds the response. `replica.rs` executes the call in
+//! between.
 //!
-//! A request with several faults is refused for the first one in this order: path, method, a body where none belongs,
-//! parameters, type and key, body (size, content type, JSON, operations), tokens.
+//! If a request has several errors, the first in this order is reported: path, method, unexpected
+//! body, query parameters, type and key, body (size, content type, JSON, operations), session
+//! tokens.
 
 mod answer;
 mod body;
@@ -48,33 +50,36 @@ pub(crate) use view::{
     TrafficView, TriggersView, UsageView,
 };
 
-/// A request that has the right form.
+/// A parsed and validated API request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Call {
-    /// `dayfly-after`: what must have been seen before this call is answered.
+    /// Session token from `dayfly-after`: the writes that the replica must have before it responds.
     pub after: Option<Token>,
-    /// The same, if that was the token of a read.
+    /// The writes that an earlier read observed, if the `dayfly-after` token came from a read.
     pub after_read: Option<Observed>,
-    /// `dayfly-context`: what the context of the answer to a write begins with; empty if the header is absent.
+    /// Session token from `dayfly-context`, to which a write adds its own dot. Empty if the header
+    /// is absent.
     pub context: Token,
-    /// `dayfly-observed`: what removals may take away; none if the header is absent.
+    /// The writes named by `dayfly-observed`. If present, removals affect only these writes.
     pub observed: Option<Rc<Observed>>,
-    /// `idempotency-key`, on writes.
+    /// The `idempotency-key` header. Always `None` for reads.
     pub once: Option<Once>,
-    /// The scope of that key, if the access token has a subject.
+    /// Namespace of the idempotency key, set if the access token has a subject.
     pub scope: Option<String>,
-    /// `dayfly-lease`, on a write that the host asks again.
+    /// Id of the pending request for bounded-counter rights, from `dayfly-lease`. The host sets it
+    /// when it retries a write.
     pub claim: Option<u64>,
     pub kind: Kind,
 }
 
 impl Call {
-    /// Whether it names writes that the replica must have.
+    /// Returns whether the request carries a token that the replica may have to wait for.
     pub fn has_token(&self) -> bool {
         self.after.is_some() || self.observed.is_some()
     }
 
-    /// The writes that a replica must have before it answers. A removal waits for what was read, or it would leave that behind.
+    /// Returns the writes that the replica must have before it responds. These include the writes
+    /// in `dayfly-observed`, because a removal cannot remove entries that have not arrived yet.
     pub fn awaited(&self) -> impl Iterator<Item = (WriterId, Seq)> + '_ {
         let read = self.after_read.iter().chain(self.observed.as_deref()).flat_map(|read| &read.writers);
         self.after.iter().flat_map(Token::iter).chain(read.map(|(writer, seq)| (*writer, *seq)))
@@ -88,13 +93,13 @@ pub(crate) enum Kind {
         data_type: DataType,
         look: Look,
     },
-    /// Several keys at once.
+    /// Reads several keys in one request.
     ReadEach(Vec<(String, DataType)>),
-    /// Keys with their values.
+    /// Lists keys with their values.
     Values(ValuesPage),
-    /// Operations to apply in this order, all or none: one, or those of a batch.
+    /// Applies a single operation or a batch, in order and atomically.
     Write {
-        /// Key and operation; 1 to [`body::BATCH_MAX_OPERATIONS`].
+        /// Key name, data type and operation. Has 1 to [`body::BATCH_MAX_OPERATIONS`] items.
         operations: Vec<(String, DataType, Operation)>,
         answer: WriteAnswer,
     },
@@ -103,35 +108,37 @@ pub(crate) enum Kind {
     Members(MembersPage),
     View {
         name: String,
-        /// JSON. What it means depends on the view.
+        /// The value to wait for, as unparsed JSON, because its meaning depends on the view's
+        /// result type.
         until: Option<String>,
     },
     Trigger(String),
-    /// A list of views or triggers.
+    /// Lists view or trigger definitions.
     Definitions(Catalog, NamesPage),
     Status,
-    /// Asks for a snapshot in the log.
+    /// Requests that a snapshot be written to the broker log.
     Snapshot,
     OpenApi,
 }
 
-/// What the answer to a write shows.
+/// Selects the body of the response to a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteAnswer {
-    /// The key with its new value. Then there is one operation.
+    /// The key and its new value. Used only for single operations.
     Value,
-    /// Nothing: `prefer: return=minimal`, or a `DELETE`. Then there is one operation.
+    /// No body, for `DELETE` and `prefer: return=minimal`. Used only for single operations.
     Minimal,
-    /// How many operations were applied, and with `prefer: return=representation` which of them changed something. A refusal names
-    /// the operation by its index, with [`Refusal::InBatch`].
+    /// The number of operations applied. If `changes` is set (`prefer: return=representation`),
+    /// also whether each one changed the state. Errors carry the index of the failed operation in
+    /// [`Refusal::InBatch`].
     Batch { changes: bool },
 }
 
-/// Checks a request as far as the request alone tells. Total: any bytes give a call or a refusal, in time and memory in
-/// proportion to their number.
+/// Parses a request and performs all validation that needs no replica state. Never panics, and uses
+/// time and memory proportional to the size of the request.
 ///
-/// A body where none belongs (`GET`, `DELETE`) is refused rather than ignored: who sends `{"remove": ["x"]}` with a
-/// `DELETE` did not mean to delete the whole key.
+/// A body on a `GET` or `DELETE` is rejected rather than ignored: a client that sends `{"remove":
+/// ["x"]}` with a `DELETE` does not intend to delete the whole key.
 pub(crate) fn parse(request: &Request) -> Result<Call, Refusal> {
     if let (query, Some(scope)) = scope::split(&request.query) {
         let call = parse_unscoped(&Request { query: query.to_owned(), ..request.clone() })?;
@@ -347,7 +354,7 @@ mod tests {
         ] {
             let with_body = Request { body: b"{}".to_vec(), ..request(method, path) };
             assert_eq!(code(parse(&with_body)), "bad_request", "{method} {path}");
-            // Without a body its type does not matter.
+            // The content type is ignored if the request has no body.
             let headers = vec![("content-type".into(), "text/plain".into())];
             assert_eq!(code(parse(&Request { headers, ..request(method, path) })), "ok", "{method} {path}");
         }
@@ -454,7 +461,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(2000))]
 
-        /// It never panics, and a refusal always makes a whole answer.
+        /// Parsing never panics, and every error produces a well-formed JSON response.
         #[test]
         fn any_request_is_a_call_or_is_refused(
             method in prop_oneof![
@@ -479,7 +486,7 @@ mod tests {
                 Err(refusal) => {
                     let answer = Answer::refusal(&refusal);
                     prop_assert!((400..600).contains(&answer.status));
-                    prop_assert!(answer.body.len() < 2000, "a message repeats little of the request");
+                    prop_assert!(answer.body.len() < 2000, "error messages truncate quoted input");
                     prop_assert!(serde_json::from_slice::<serde_json::Value>(&answer.body).is_ok());
                 }
             }

@@ -1,7 +1,9 @@
-//! Triggers: which are waiting for their bounds, and when those that are due are to be handed to a replica.
+//! Tracks which triggers are waiting for their threshold, and schedules the requests that ask a
+//! replica to fire those that have reached it.
 //!
-//! Definitions and runs are replicated. Whether a bound was reached is local until a run says so. `replica/triggers.rs` does the sending
-//! and the acting.
+//! Trigger definitions and run records are replicated. That a threshold was reached is local
+//! knowledge until a run record is written. `replica/triggers.rs` sends the requests and executes
+//! the actions.
 
 pub mod call;
 pub(crate) mod definition;
@@ -21,19 +23,21 @@ use definition::Definition;
 use run::Run;
 use waiting::Waiting;
 
-/// The most triggers, with those that are done.
+/// Maximum number of triggers, including those that have already fired.
 pub const TRIGGERS_MAX: usize = 10_000;
-/// How long a replica waits for a run before it asks again: doubled each time, up to the maximum.
+/// Initial delay before a fire request is resent if no run record appears. Doubles on every retry,
+/// up to `RESEND_MAX_MS`.
 const ASK_AGAIN_MS: u64 = 2_000;
 const ASK_AGAIN_MAX_MS: u64 = 32_000;
 
-/// A trigger as the store has it.
+/// A trigger's definition and latest run record, as read from the store.
 pub(crate) struct Stored<'s> {
     pub id: u64,
-    /// JSON.
+    /// The definition as JSON.
     pub definition: &'s str,
     pub run: Option<Run>,
-    /// Replicas that got the same definition concurrently gave it an id each. It is one trigger all the same.
+    /// All ids of this trigger. There are several if replicas stored the same definition
+    /// concurrently.
     ids: Vec<u64>,
 }
 
@@ -45,37 +49,39 @@ impl<'s> Stored<'s> {
             versions().filter(|version| version.body == latest.body).map(|version| version.id).collect();
         let runs = catalog::versions(store, Catalog::Runs, name).filter_map(|version| Run::parse(version.body));
         let run = runs.filter(|run| ids.contains(&run.id)).max();
-        // The earliest is the one that a replica may have acted on without knowing the others.
+        // Use the id of the earliest version: a replica may already have fired it without knowing
+        // about the others.
         let earliest = versions().filter(|version| version.body == latest.body).min()?;
         Some(Self { id: run.as_ref().map_or(earliest.id, |run| run.id), definition: latest.body, run, ids })
     }
 
-    /// Whether it is the trigger with this id, and is not done.
+    /// Returns whether `id` is one of this trigger's ids and the trigger has not completed.
     pub fn is_open(&self, id: u64) -> bool {
         self.ids.contains(&id) && self.run.as_ref().is_none_or(|run| !run.is_done)
     }
 }
 
-/// A trigger that has reached its bound and is not done.
+/// A trigger that has reached its threshold but whose action has not succeeded yet.
 struct Due {
     id: u64,
     attempts: u32,
-    /// No replica is to act before.
+    /// Earliest time at which the next attempt may start.
     not_before: Timestamp,
-    /// How often this replica has asked for the present attempt, and when it does so next.
+    /// Number of fire requests that this replica has sent for the current attempt.
     asked: u32,
     ask_at: Timestamp,
 }
 
-/// A request that some replica is to act.
+/// A request that one replica of the cluster fire a trigger.
 pub(crate) struct Ask {
     pub name: Rc<str>,
     pub id: u64,
-    /// Every other one goes around the combiner, which may be stalled, or unable to make the call.
+    /// Whether to route the request to the combiner. Every second request bypasses the combiner, in
+    /// case it is stalled or cannot reach the target.
     pub is_for_combiner: bool,
 }
 
-/// The triggers that are not done.
+/// The local scheduling state of all triggers that have not completed.
 #[derive(Default)]
 pub(crate) struct Triggers {
     waiting: Waiting,
@@ -83,7 +89,8 @@ pub(crate) struct Triggers {
 }
 
 impl Triggers {
-    /// How many wait for their bounds, and how many for a replica to act.
+    /// Returns the number of triggers that wait for their threshold and the number that are due to
+    /// fire.
     pub fn counts(&self) -> (usize, usize) {
         (self.waiting.len(), self.due.len())
     }
@@ -92,7 +99,7 @@ impl Triggers {
         !self.waiting.is_empty()
     }
 
-    /// Whether the subject of some trigger has changed since its bound was checked.
+    /// Returns whether a trigger's key or view has changed since its threshold was last checked.
     pub fn has_unchecked(&self) -> bool {
         self.waiting.has_unchecked()
     }
@@ -101,7 +108,8 @@ impl Triggers {
         self.has_unchecked() || !self.due.is_empty()
     }
 
-    /// Reads a trigger again whose definition or run has changed. `delay_ms` keeps replicas from asking all at once.
+    /// Reloads a trigger after its definition or run record has changed. `delay_ms` is jitter, so
+    /// that replicas do not all send a fire request at once.
     pub fn reload(&mut self, store: &Store, name: &Rc<str>, now: Timestamp, delay_ms: u64) {
         self.waiting.remove(name);
         let former = self.due.remove(name);
@@ -117,19 +125,19 @@ impl Triggers {
             };
             self.due.insert(Rc::clone(name), due);
         } else if let Some(due) = former.filter(|due| stored.is_open(due.id)) {
-            // The value may have fallen back since.
+            // A due trigger stays due, even if the value has since dropped below the threshold.
             self.due.insert(Rc::clone(name), due);
         } else if let Ok(Definition { when, .. }) = Definition::parse(stored.definition) {
             self.waiting.insert(name, stored.id, when);
         }
     }
 
-    /// Notes that a key or a view of this name has changed.
+    /// Records that the key or view called `subject` has changed.
     pub fn note(&mut self, subject: &Rc<str>) {
         self.waiting.note(subject);
     }
 
-    /// Finds those that have reached their bounds.
+    /// Marks the triggers that have reached their thresholds as due.
     pub fn check(&mut self, store: &Store, views: &Views, now: Timestamp, mut delay_ms: impl FnMut() -> u64) {
         for (name, id) in self.waiting.take_reached(store, views) {
             self.due.insert(name, Due { id, attempts: 0, not_before: now, asked: 0, ask_at: now.plus_ms(delay_ms()) });
@@ -140,7 +148,8 @@ impl Triggers {
         self.due.values().map(|due| due.ask_at).min()
     }
 
-    /// The requests to send now. `is_last_chance`: also those for bounds that perhaps no other replica has seen reached.
+    /// Returns the fire requests that are due. If `is_final` is set, also returns early any request
+    /// that has never been sent, since no other replica may have seen the threshold reached.
     pub fn take_asks(&mut self, now: Timestamp, is_last_chance: bool) -> Vec<Ask> {
         let is_time = |due: &Due| due.ask_at <= now || (is_last_chance && due.attempts + due.asked == 0);
         let asks = self.due.iter_mut().filter(|(_, due)| is_time(due)).map(|(name, due)| {
@@ -152,12 +161,14 @@ impl Triggers {
         asks.collect()
     }
 
-    /// Whether an attempt would be too early: the last may still be under way, or has just failed.
+    /// Returns whether the next attempt must wait, because the previous one is still running or in
+    /// backoff.
     pub fn is_too_early(&self, name: &str, now: Timestamp) -> bool {
         self.due.get(name).is_some_and(|due| due.attempts > 0 && now < due.not_before)
     }
 
-    /// Whether an attempt is about to be made, for which a function should stay awake.
+    /// Returns whether a trigger is about to fire, in which case a serverless replica should stay
+    /// awake.
     pub fn is_imminent(&self, now: Timestamp) -> bool {
         self.due.values().any(|due| due.asked <= 1 && due.ask_at <= now.plus_ms(ASK_AGAIN_MS))
     }

@@ -1,5 +1,6 @@
-//! The types of values: what an operation writes and how entries read. `docs/reference/http-api.md` lists types and
-//! operations. Each file is one family; this one holds what they share.
+//! The CRDT data types: how operations create and remove entries, and how values are computed from
+//! entries. Each submodule implements one family of types, and this module dispatches to them.
+//! `docs/reference/http-api.md` lists the types and their operations.
 
 pub mod bound;
 pub mod catalog;
@@ -33,7 +34,8 @@ impl From<StoreFull> for Refusal {
     }
 }
 
-/// Applies an operation to a key. On a refusal the write holds part of it: drop the write to undo it.
+/// Applies an operation to a key. On error, `write` may hold partial changes; drop it to roll them
+/// back.
 pub fn apply(
     write: &mut Write<'_>,
     name: &str,
@@ -57,7 +59,7 @@ pub fn apply(
     }
 }
 
-/// Appends a key's value to a JSON text; false, and nothing appended, if the key does not exist.
+/// Appends a key's value to `json`. Returns false, and appends nothing, if the key does not exist.
 pub fn read(store: &Store, name: &str, data_type: DataType, json: &mut String) -> bool {
     match data_type {
         DataType::Map | DataType::Pair => paging::read_map(store, name, data_type, json),
@@ -65,7 +67,8 @@ pub fn read(store: &Store, name: &str, data_type: DataType, json: &mut String) -
     }
 }
 
-/// The types under which a name has entries, in order. It takes no time for the fields of a map.
+/// Returns the data types under which `name` has entries, in order. Seeks past the fields of a map
+/// instead of visiting them.
 pub fn types_of<'s>(store: &'s Store, name: &'s str) -> impl Iterator<Item = DataType> + 's {
     let first_from = move |least: DataType| {
         let (cell, _) = store.cells_from(&Cell { leaf: DataType::ALL[0], ..Cell::of_key(name, least) }).next()?;
@@ -75,19 +78,20 @@ pub fn types_of<'s>(store: &'s Store, name: &'s str) -> impl Iterator<Item = Dat
     std::iter::successors(first_from(DataType::ALL[0]), next)
 }
 
-/// The value of a key of a plain type, if it is a number.
+/// Returns the value of a non-map key if it is a number.
 pub fn number(store: &Store, name: &str, data_type: DataType) -> Option<String> {
     let found = store.find_value(&Cell::of_key(name, data_type))?;
     leaf::number(store, found, data_type)
 }
 
-/// The deadline of a key, if it exists and expires as a whole.
+/// Returns a key's expiry time, if it has one. Sets and maps return `None`, because their elements
+/// and fields expire individually.
 pub fn end(store: &Store, name: &str, data_type: DataType) -> Option<Timestamp> {
     let expires_whole = !data_type.is_set() && !data_type.has_fields() && store.has_ttls();
     expires_whole.then(|| expiry::deadline(store, &Cell::of_key(name, data_type))).flatten()
 }
 
-/// The value of a key of this type that has no entry.
+/// Returns the JSON value of an empty key of this type.
 pub fn empty_value(data_type: DataType) -> &'static str {
     match data_type {
         _ if data_type.is_set() || data_type == DataType::MvRegister => "[]",

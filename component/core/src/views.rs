@@ -1,6 +1,8 @@
-//! Views: queries whose results are kept up to date change by change. Definitions are replicated, results are local.
+//! Materialized views, maintained incrementally. View definitions are replicated, but each replica
+//! computes the results locally.
 //!
-//! `query` has the definitions, `source` turns changes of the store into changes of rows, and `pipeline` passes these through the steps.
+//! `query` parses definitions, `source` turns store changes into row changes, and `pipeline` passes
+//! the row changes through a query's steps.
 
 mod aggregate;
 mod bag;
@@ -24,13 +26,14 @@ use crate::values::catalog::Catalog;
 use query::Query;
 pub use view::View;
 
-/// The most views: each looks at every change.
+/// Maximum number of views. It is limited because every view inspects every change.
 pub const VIEWS_MAX: usize = 256;
-/// How many rows are worked on at the end of any call, in a tick, and for a read of the view. The last covers the largest batch.
+/// Work budgets in rows: after any call into the replica, in a tick, and before a client reads the
+/// view. The read budget is enough for the largest batch.
 pub const TURN_ROWS: usize = 200;
 pub const TICK_ROWS: usize = 4_000;
 const READ_ROWS: usize = 100_000;
-/// A view that was too large is tried again by a read after this time.
+/// Delay after which a read restarts a view that had exceeded the memory limit.
 const RETRY_MS: u64 = 60_000;
 
 enum State {
@@ -39,7 +42,7 @@ enum State {
     Broken(Refusal),
 }
 
-/// What `/v1/status` shows of them.
+/// View statistics reported by `/v1/status`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct ViewsStatus {
     count: usize,
@@ -47,19 +50,19 @@ pub struct ViewsStatus {
     filling: usize,
 }
 
-/// The views of a replica.
+/// All materialized views of a replica, which share one memory limit.
 #[derive(Default)]
 pub struct Views {
     all: BTreeMap<Rc<str>, State>,
-    /// Those that have work left.
+    /// Names of the views with unprocessed changes or an unfinished backfill.
     behind: BTreeSet<Rc<str>>,
-    /// Those whose answer may have changed, until the caller takes them.
+    /// Names of the views whose result may have changed. The caller drains this set.
     pub changed: BTreeSet<Rc<str>>,
     limit_bytes: usize,
 }
 
 impl Views {
-    /// Together they may take so much memory.
+    /// Creates an empty registry whose views may use `limit_bytes` of memory in total.
     pub fn new(limit_bytes: u64) -> Self {
         Self { limit_bytes: usize::try_from(limit_bytes).unwrap_or(usize::MAX), ..Self::default() }
     }
@@ -72,7 +75,7 @@ impl Views {
         !self.behind.is_empty()
     }
 
-    /// Whether there is work left, or [`Self::changed`] has something.
+    /// Returns whether any view is behind or [`Self::changed`] is not empty.
     pub fn has_news(&self) -> bool {
         self.are_behind() || !self.changed.is_empty()
     }
@@ -81,17 +84,18 @@ impl Views {
         ViewsStatus { count: self.all.len(), bytes: self.total_bytes(), filling: self.behind.len() }
     }
 
-    /// The memory of all views, estimated from counts.
+    /// Returns the estimated memory usage of all views, in bytes.
     pub fn total_bytes(&self) -> usize {
         self.all.values().map(State::bytes).sum()
     }
 
-    /// The memory of a view, estimated from counts.
+    /// Returns the estimated memory usage of one view, in bytes.
     pub fn bytes(&self, name: &str) -> usize {
         self.all.get(name).map_or(0, State::bytes)
     }
 
-    /// Reads all definitions again, since one may use another. A view whose query is the same keeps its result.
+    /// Reloads all view definitions, since a change to one can affect the views that reference it.
+    /// A view whose resolved query is unchanged keeps its result.
     pub fn redefine(&mut self, store: &Store) {
         let mut former = std::mem::take(&mut self.all);
         self.changed.extend(former.keys().cloned());
@@ -119,7 +123,8 @@ impl Views {
         }
     }
 
-    /// Does a bounded part of the work that is left, so that no request waits for a large view.
+    /// Processes about `rows` rows, split among the views that are behind. The bound keeps a large
+    /// view from blocking requests.
     pub fn advance(&mut self, store: &Store, rows: usize, now: Timestamp) {
         let behind = std::mem::take(&mut self.behind);
         behind.iter().for_each(|name| self.advance_one(name, rows.div_ceil(behind.len()), store, now));
@@ -133,7 +138,7 @@ impl Views {
         self.behind.extend(view.is_behind().then(|| Rc::clone(name)));
         if view.bytes > before && self.total_bytes() > self.limit_bytes {
             let largest = self.all.iter().max_by_key(|(_, state)| state.bytes()).map(|(name, _)| Rc::clone(name));
-            self.give_up(&largest.expect("there is this one"), now);
+            self.give_up(&largest.expect("at least one view exists"), now);
         }
     }
 
@@ -144,7 +149,7 @@ impl Views {
         }
     }
 
-    /// A view as it is.
+    /// Returns a view in its current state, which may be behind the store.
     pub fn get(&self, name: &str) -> Result<&View, Refusal> {
         match self.all.get(name).ok_or(Refusal::NoSuchView)? {
             State::Kept(view) => Ok(view),
@@ -153,7 +158,8 @@ impl Views {
         }
     }
 
-    /// The same for a client, for whom it catches up first, as far as one call can.
+    /// Returns a view for a client read, after processing up to `READ_ROWS` rows to bring it up to
+    /// date.
     pub fn read(&mut self, name: &str, store: &Store, now: Timestamp) -> Result<&View, Refusal> {
         if let Some(State::TooLarge(query, at)) = self.all.get(name)
             && now.0.abs_diff(at.0) >= RETRY_MS

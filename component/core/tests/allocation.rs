@@ -1,8 +1,10 @@
-//! How much memory decoding takes, whatever the bytes, and what a member takes: a binary of its own, since its allocator
-//! counts.
+//! Checks upper bounds on memory use: for decoding arbitrary input, per member, and for the
+//! temporary allocations of a call. This is a separate test binary because it installs a counting
+//! allocator.
 //!
-//! Everything variable stands in columns that the decoder walks, so it can allocate only for what it has read; a byte of
-//! input makes at most a short text of a cell's path, or a third of an entry.
+//! All variable-length data is encoded in columns that the decoder reads sequentially, so it
+//! allocates only for input that it has consumed. One input byte yields at most a short path
+//! segment or a third of an entry.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell as Slot;
@@ -23,10 +25,10 @@ use dayfly_host::Rng;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-/// At most so many bytes of memory a byte of input, for decoding and for the join into an empty store. The dearest are the
-/// texts of paths (35, when joined).
+/// Maximum bytes allocated per input byte, for decoding and for joining into an empty store. The
+/// worst case is path segments, at 35 bytes after the join.
 const PER_BYTE: usize = 64;
-/// And so many whatever the input: the first page of a table.
+/// Fixed allowance regardless of input size, for the first page of a table.
 const BASE_BYTES: usize = 8 * 1024;
 
 thread_local! {
@@ -34,25 +36,28 @@ thread_local! {
     static PEAK: Slot<usize> = const { Slot::new(0) };
 }
 
-/// The system's allocator, which counts what each thread holds. A block that grows counts twice while it is moved.
+/// Wraps the system allocator and counts the bytes that each thread holds. During a reallocation,
+/// both the old and the new block count.
 struct Counting;
 
-// SAFETY: every call goes to the system's allocator unchanged; counting touches nothing but two numbers of the thread.
+// SAFETY: every call is forwarded unchanged to the system allocator. Counting only touches two
+// thread-local integers.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let now = NOW.get().wrapping_add(layout.size());
         NOW.set(now);
-        // A thread may free what another allocated and stand below zero.
+        // Compare as signed, since a thread that frees another thread's memory can have a negative
+        // count.
         if (now as isize) > PEAK.get() as isize {
             PEAK.set(now);
         }
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         NOW.set(NOW.get().wrapping_sub(layout.size()));
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
         unsafe { System.dealloc(block, layout) }
     }
 }
@@ -60,7 +65,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
-/// How much more memory than before `run` takes at its peak.
+/// Returns the peak memory allocated by `run`, relative to the usage before it.
 fn peak_of(run: impl FnOnce()) -> usize {
     let before = NOW.get();
     PEAK.set(before);
@@ -70,7 +75,8 @@ fn peak_of(run: impl FnOnce()) -> usize {
 
 const CLUSTER: &str = "c";
 
-/// Decodes bytes as everything that they could be.
+/// Decodes `bytes` as a frame, a chunk and a session token, and asserts that each stays within the
+/// memory bound.
 fn check(bytes: &[u8]) {
     let bound = PER_BYTE * bytes.len() + BASE_BYTES;
     let frame = peak_of(|| drop(Frame::decode(bytes, CLUSTER)));
@@ -88,7 +94,7 @@ fn check(bytes: &[u8]) {
     assert!(token <= bound, "{token} bytes for a token of {}", bytes.len());
 }
 
-/// A replica with a virtual clock and chance.
+/// A replica driven with a virtual clock and a seeded RNG.
 struct Driven {
     replica: Replica,
     rng: Rng,
@@ -116,7 +122,8 @@ impl Driven {
     }
 }
 
-/// Real frames of every kind: a founder that writes, and a newcomer that is filled, misses much and is repaired twice.
+/// Captures real frames from two replicas: one writes, and the other bootstraps, loses frames and
+/// is repaired twice.
 fn frames() -> Vec<Vec<u8>> {
     let mut replicas = [Driven::start("a", 0, 10), Driven::start("b", 1000, 20)];
     let mut seen = Vec::new();
@@ -153,11 +160,11 @@ fn frames() -> Vec<Vec<u8>> {
             publish(index, effects, &mut inboxes, false);
         }
     }
-    assert_eq!(replicas[0].replica.store().root(), replicas[1].replica.store().root(), "the newcomer was filled");
+    assert_eq!(replicas[0].replica.store().root(), replicas[1].replica.store().root(), "the bootstrap completed");
     seen
 }
 
-/// What body a frame has, for the check that all kinds are there.
+/// Returns an id for the frame's body kind, used to check that all kinds are covered.
 fn kind(bytes: &[u8]) -> (usize, usize) {
     use dayfly_core::frame::{Body, Want};
     match Frame::decode(bytes, CLUSTER).expect("a real frame").body {
@@ -185,7 +192,8 @@ fn kind(bytes: &[u8]) -> (usize, usize) {
     }
 }
 
-/// What the same writes and members would be in a large cluster, and along links of an overlay.
+/// Re-encodes the deltas in `frames` as the frame kinds of large clusters: shares, combined frames
+/// and overlay deltas.
 fn combining_frames(frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
     use dayfly_core::brief::Brief;
     use dayfly_core::frame::{Body, Combined, OverlayDelta};
@@ -195,7 +203,7 @@ fn combining_frames(frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
         Body::Members(members) => Some(members.clone()),
         _ => None,
     });
-    let members = members.expect("a newcomer was told the members");
+    let members = members.expect("the bootstrap included the member list");
     let mut combining = Vec::new();
     for frame in decoded {
         let Body::Delta(chunk) = &frame.body else { continue };
@@ -225,7 +233,7 @@ fn real_frames_take_little_memory() {
     frames.iter().for_each(|frame| check(frame));
 }
 
-/// A chunk in the making, column by column, as a sender that wants to cost memory would make it.
+/// Assembles an encoded chunk from raw columns, so that tests can craft worst-case input.
 fn chunk(
     writers: &Writer,
     spans: Writer,
@@ -258,13 +266,13 @@ fn numbers(numbers: impl IntoIterator<Item = u64>) -> Writer {
     out
 }
 
-/// `count` of everything that can be many and small.
+/// Returns valid chunks that each pack `count` items of one kind into as few bytes as possible.
 fn dense_chunks(count: u64) -> Vec<Vec<u8>> {
     let none = || [numbers([0]), Writer::new(), Writer::new()];
-    // Intervals of one dot each.
+    // A causal context with `count` intervals of one dot each.
     let spans = numbers([count].into_iter().chain((0..2 * count).map(|_| 0)));
     let many_spans = chunk(&one_writer(), spans, Writer::new(), none(), b"");
-    // Entries of one byte each, in one cell.
+    // `count` one-byte entries in a single cell.
     let mut cell = Writer::new();
     cell.byte(DataType::EwFlag as u8);
     cell.text("k");
@@ -274,7 +282,7 @@ fn dense_chunks(count: u64) -> Vec<Vec<u8>> {
         numbers((0..count).map(|_| 1)),
     ];
     let many_entries = chunk(&one_writer(), numbers([1, 0, count - 1]), cell, columns, &vec![1; count as usize]);
-    // A cell each.
+    // `count` entries, each in a separate cell.
     let mut cells = Writer::new();
     for number in 0..count {
         cells.byte(DataType::EwFlag as u8);
@@ -283,7 +291,7 @@ fn dense_chunks(count: u64) -> Vec<Vec<u8>> {
     let columns =
         [numbers([count].into_iter().chain((0..count).map(|_| 0))), numbers(0..count), numbers((0..count).map(|_| 1))];
     let many_cells = chunk(&one_writer(), numbers([1, 0, count - 1]), cells, columns, &vec![1; count as usize]);
-    // Cells at the end of long paths of short names.
+    // Cells nested 32 levels deep under one-letter field names.
     let mut cells = Writer::new();
     for number in 0..count.div_ceil(32) {
         cells.byte(DataType::Map as u8);
@@ -296,7 +304,7 @@ fn dense_chunks(count: u64) -> Vec<Vec<u8>> {
     let columns =
         [numbers([paths].into_iter().chain((0..paths).map(|_| 0))), numbers(0..paths), numbers((0..paths).map(|_| 1))];
     let long_paths = chunk(&one_writer(), numbers([1, 0, paths - 1]), cells, columns, &vec![1; paths as usize]);
-    // A writer each.
+    // `count` writers with one dot each.
     let mut writers = Writer::new();
     (0..count).for_each(|writer| writers.wide(writer.into()));
     let spans = numbers((0..count).flat_map(|_| [1, 0, 0]));
@@ -305,7 +313,7 @@ fn dense_chunks(count: u64) -> Vec<Vec<u8>> {
     vec![many_spans, many_entries, many_cells, long_paths, many_writers]
 }
 
-/// A frame with this body, which begins with its kind.
+/// Prepends a valid frame header to `body`, whose first byte is the body kind.
 fn frame_of(body: &[u8]) -> Vec<u8> {
     let mut out = Writer::new();
     out.byte(dayfly_core::frame::VERSION);
@@ -332,7 +340,7 @@ fn dense_frames(count: u64) -> Vec<Vec<u8>> {
     let mut members = Writer::new();
     members.byte(4);
     for number in 0..count {
-        // What it has in common with others is new, until all places are taken.
+        // Give each member a distinct zone, so that the table of shared attributes fills up.
         members.byte(255);
         (0..2).for_each(|_| members.flag(false));
         (0..2).for_each(|_| members.text(""));
@@ -340,7 +348,7 @@ fn dense_frames(count: u64) -> Vec<Vec<u8>> {
         members.text("m");
         (0..2).for_each(|_| members.number(0));
     }
-    // No member, one counter, and of each writer two bits.
+    // A combined frame without members, whose packed counter delta uses two bits per writer.
     let mut counts = Writer::new();
     counts.number(0);
     counts.byte(32);
@@ -420,7 +428,7 @@ fn dense_bytes_take_memory_in_proportion() {
     }
 }
 
-/// Numbers that promise much and bytes that bring nothing.
+/// A huge length prefix without the matching data must not cause a large allocation.
 #[test]
 fn promises_take_no_memory() {
     let none = || [(); 3].map(|()| Writer::new());
@@ -453,10 +461,10 @@ fn promises_take_no_memory() {
     }
 }
 
-/// At most so many bytes a member.
+/// Maximum memory per member, in bytes.
 const PER_MEMBER: usize = 24;
 
-/// 10,000 members, as a large cluster has them. Names come in no order, which leaves the most room unused.
+/// Registers 10,000 members. Their names arrive in random order, which wastes the most capacity.
 #[test]
 fn a_member_takes_little_memory() {
     const COUNT: u64 = 10_000;
@@ -481,9 +489,10 @@ fn a_member_takes_little_memory() {
     assert!(bytes <= PER_MEMBER * COUNT as usize, "{bytes} bytes");
 }
 
-/// At most so many bytes a member for a call that tells a newcomer of all. A component keeps what it takes for a moment.
+/// Maximum temporary memory per member when sending the member list to a bootstrapping replica.
+/// Peaks matter because WebAssembly memory never shrinks.
 const PER_TOLD_MEMBER: usize = 20;
-/// At most so many bytes for reading one of the frames that tell of them.
+/// Maximum memory for decoding one frame of the member list, in bytes.
 const READ_BYTES: usize = 20 * 1024;
 
 #[test]
@@ -540,7 +549,7 @@ proptest! {
         check(&bytes);
     }
 
-    /// Valid bytes with a few changes, which get further in than random ones.
+    /// Mutates valid encodings, which reach deeper into the decoders than random bytes do.
     #[test]
     fn mutated_bytes_take_memory_in_proportion(
         which in any::<Index>(), changes in prop::collection::vec((any::<Index>(), any::<u8>(), 0..4), 1..6),
@@ -559,8 +568,8 @@ proptest! {
     }
 }
 
-/// Many replicas that count one thing, each a writer: how much memory a call takes beyond what stays. A component's memory never
-/// shrinks, so each replica keeps the most that any of its calls ever took.
+/// Bounds the temporary memory of a call when many writers increment one counter. WebAssembly
+/// memory never shrinks, so a replica permanently pays for its highest peak.
 mod moments {
     use super::*;
     use dayfly_core::cell::Cell;
@@ -573,7 +582,8 @@ mod moments {
 
     const NOW_MS: u64 = 1_795_000_000_000;
 
-    /// What the first so many of these writers counted in all, each in so many writes of one.
+    /// Returns the state of a counter that each of `writers` writers has incremented `writes`
+    /// times.
     fn counted(writers: u64, writes: u8) -> Chunk {
         let part = |number| {
             let random = u128::from(mix(number)) << 32 | u128::from(number);
@@ -598,7 +608,8 @@ mod moments {
         (driven, woken)
     }
 
-    /// How much more memory than after it a call takes at its peak, what it gives counted too.
+    /// Returns the peak memory of `run` above the memory retained afterwards. The frames that it
+    /// returns count as temporary.
     fn moment_of(run: impl FnOnce() -> Effects) -> (usize, Effects) {
         PEAK.set(NOW.get());
         let effects = run();
@@ -606,7 +617,7 @@ mod moments {
         (PEAK.get() - (NOW.get() - given), effects)
     }
 
-    /// As a combiner would send it.
+    /// Encodes a combined frame with the same header as `like`.
     fn combined(like: &Frame, tally: Tally, chunk: Chunk) -> Vec<Vec<u8>> {
         let body = Body::Combined(Combined { tally, chunk, ..Combined::default() });
         vec![Frame { body, ..like.clone() }.encode(CLUSTER)]
@@ -634,7 +645,7 @@ mod moments {
         let mut known = Store::new();
         known.join(&counted(COUNT as u64, 1));
         let before = counted(COUNT as u64, 1).encode();
-        replica.call(NOW_MS, |replica, turn| replica.load(&before, turn)).expect("it is a chunk");
+        replica.call(NOW_MS, |replica, turn| replica.load(&before, turn)).expect("the chunk is valid");
         let mut rest = counted(COUNT as u64, 2);
         let tally = Tally::take(&mut rest, |writer| Some(known.head_bits(writer)));
         assert_eq!((tally.entry_count(), rest.parts.len()), (COUNT, 0));
@@ -642,7 +653,7 @@ mod moments {
         let (bytes, _) = moment_of(|| replica.call(NOW_MS, |replica, turn| replica.receive(&frames, turn)));
         known.join(&counted(COUNT as u64, 2));
         assert_eq!(replica.replica.store().root(), known.root());
-        // What was told of each, and who that is.
+        // The budget covers each writer's decoded total and its resolved id.
         assert!(bytes <= 17 * COUNT, "{bytes} bytes");
     }
 
@@ -652,7 +663,7 @@ mod moments {
         let (mut server, _) = started("server", 0);
         let mut chunk = counted(COUNT as u64, 1);
         let state = chunk.encode();
-        server.call(NOW_MS, |replica, turn| replica.load(&state, turn)).expect("it is a chunk");
+        server.call(NOW_MS, |replica, turn| replica.load(&state, turn)).expect("the chunk is valid");
         chunk.parts.truncate(COUNT - 1);
         let mut asker = Store::new();
         asker.join(&chunk);
@@ -665,12 +676,12 @@ mod moments {
         assert!(bytes <= 9 * COUNT, "{bytes} bytes");
     }
 
-    /// Fills a newcomer with what so many writers counted, each in so many writes. Gives the greatest moment of a call of the side
-    /// that is asked, and of the newcomer.
+    /// Bootstraps a replica from a peer with `writers` writers of `writes` increments each. Returns
+    /// the highest temporary memory of any call on the serving and on the bootstrapping replica.
     fn fill(writers: u64, writes: u8) -> [usize; 2] {
         let (mut server, _) = started("server", 0);
         let state = counted(writers, writes).encode();
-        server.call(NOW_MS, |replica, turn| replica.load(&state, turn)).expect("it is a chunk");
+        server.call(NOW_MS, |replica, turn| replica.load(&state, turn)).expect("the chunk is valid");
         let (mut newcomer, woken) = started("newcomer", 10_000);
         let bodies = |effects: Effects| effects.frames.into_iter().map(|frame| frame.body);
         let mut to_server: Vec<Vec<u8>> = bodies(woken).collect();
@@ -686,17 +697,18 @@ mod moments {
                 to_server.extend(bodies(asks));
             }
         }
-        assert_eq!(newcomer.replica.store().root(), server.replica.store().root(), "the newcomer was filled");
+        assert_eq!(newcomer.replica.store().root(), server.replica.store().root(), "the bootstrap completed");
         moments
     }
 
-    /// The same for 10,000 writers, with the most bytes for each of them: of who serves, and of who is filled.
+    /// Bootstraps with 10,000 writers, and asserts the per-writer memory limits for the serving and
+    /// the bootstrapping replica.
     fn check_filling(writes: u8, [serving_most, filled_most]: [usize; 2]) {
         const COUNT: usize = 10_000;
         let [serving, filled] = fill(COUNT as u64, writes);
         assert!(
             serving <= serving_most * COUNT && filled <= filled_most * COUNT,
-            "{serving} bytes for serving, {filled} for being filled"
+            "{serving} bytes for serving, {filled} for bootstrapping"
         );
     }
 
@@ -705,7 +717,7 @@ mod moments {
         check_filling(1, [25, 6]);
     }
 
-    /// What a piece says is gone is held back until all pieces are here.
+    /// The limit is higher here because removals are buffered until all pieces have arrived.
     #[test]
     fn filling_a_newcomer_with_what_was_replaced() {
         check_filling(9, [25, 140]);

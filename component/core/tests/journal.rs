@@ -1,4 +1,5 @@
-//! The deltas of the journal add up to the state, whatever has changed it.
+//! Checks that joining the journal's deltas reproduces the replica's state, for every source of
+//! change: requests, peers, triggers, leases and folding.
 
 #[expect(dead_code, reason = "shared with tests that use all of it")]
 mod life;
@@ -29,7 +30,7 @@ fn deltas_cover_requests_peers_triggers_leases_and_folding() {
         }
         for life in &mut pair.lives {
             let status: Value =
-                serde_json::from_slice(&life.ask(pair.now, "GET", "/v1/status", "").body).expect("it is JSON");
+                serde_json::from_slice(&life.ask(pair.now, "GET", "/v1/status", "").body).expect("the status is JSON");
             let counts = ["/triggers/fired", "/leases/granted", "/folding/folded", "/repair/received_bytes"];
             for (total, pointer) in totals.iter_mut().zip(counts) {
                 *total += status.pointer(pointer).and_then(Value::as_u64).expect("the status has this count");
@@ -51,7 +52,7 @@ fn a_delta_holds_only_what_changed_since_the_reset_and_a_large_change_needs_a_ch
     assert_eq!(life.replica.take_journal(), Some(Vec::new()));
 
     set(&mut life, 1, 10);
-    let delta = life.replica.take_journal().expect("it is small");
+    let delta = life.replica.take_journal().expect("the journal has not overflowed");
     assert!(matches!(&delta[..], [part] if part.chunk.len() < 100), "{delta:?}");
 
     (2..10).for_each(|key| set(&mut life, key, 50_000));
@@ -68,20 +69,20 @@ fn the_first_write_after_a_freeze_beyond_the_retention_is_in_the_checkpoint_and_
         life.replica.take_journal();
     }
     assert!(increment(&mut life, 2 + Config::usual(CLUSTER).retention_ms).effects.started_anew);
-    for parts in [life.replica.save(0).parts, life.replica.take_journal().expect("it is small")] {
+    for parts in [life.replica.save(0).parts, life.replica.take_journal().expect("the journal has not overflowed")] {
         let mut stored = Store::new();
         join(&mut stored, &parts);
         assert_eq!(stored.root(), life.replica.store().root());
     }
 }
 
-/// Two replicas under random requests, on a broker that loses some frames.
+/// Two replicas that receive random requests, connected by a broker that drops some frames.
 struct Pair {
     lives: [Life; 2],
     inboxes: [VecDeque<Vec<u8>>; 2],
-    /// The join of each replica's deltas.
+    /// For each replica, the join of all journal deltas taken so far.
     stored: [Store; 2],
-    /// A decrement that each replica is getting a lease for.
+    /// For each replica, a `bcounter` decrement that is waiting for a lease and must be retried.
     parked: [Option<Request>; 2],
     rng: Rng,
     now: u64,
@@ -109,7 +110,8 @@ impl Pair {
             self.publish(index, effects);
             let effects = self.lives[index].call(self.now, Replica::tick);
             self.publish(index, effects);
-            // Replicas fold only while they agree, so requests pause.
+            // Pause requests periodically, because folding proceeds only while the replicas have
+            // equal states.
             if self.now % 10_000 < 3_000 {
                 self.invoke(index);
             }
@@ -147,7 +149,7 @@ impl Pair {
             10 => ("PUT", format!("triggers/t{}", self.now), trigger),
             _ => ("POST", "data/gcounter/retried".to_owned(), json!({"increment": 1})),
         };
-        // Both replicas use the same key for a while, as a client that retries does.
+        // Use the same idempotency key on both replicas for 500 ms, to simulate client retries.
         let key = path.ends_with("retried").then(|| ("idempotency-key".to_owned(), (self.now / 500).to_string()));
         Request {
             method: method.to_owned(),
@@ -158,7 +160,7 @@ impl Pair {
         }
     }
 
-    /// Delivers and confirms frames, until the confirmations produce no more.
+    /// Delivers and confirms frames, repeating until the confirmations produce no new frames.
     fn publish(&mut self, sender: usize, mut effects: Effects) {
         while !effects.frames.is_empty() {
             let mut receipts = Vec::new();
@@ -179,11 +181,11 @@ impl Pair {
         }
     }
 
-    /// The deltas so far have the same dots and entries as the replica, for each writer that it has
-    /// not forgotten.
+    /// Asserts that the joined deltas have the same dots and entries as the replica, for every
+    /// writer that has not been retired.
     fn check(&mut self, index: usize) {
         let (replica, stored) = (&mut self.lives[index].replica, &mut self.stored[index]);
-        join(stored, &replica.take_journal().expect("it is small"));
+        join(stored, &replica.take_journal().expect("the journal has not overflowed"));
         for (writer, seen) in replica.store().context() {
             assert_eq!(stored.seen(writer), Some(seen), "at {} ms", self.now);
             assert!(stored.live(writer).eq(replica.store().live(writer)), "at {} ms", self.now);

@@ -1,9 +1,11 @@
-//! Each module of the core uses its own layer and those below it. `src/lib.rs` lists them from the bottom up.
+//! Enforces the core's layering: a module may use only its own layer and lower ones. The order of
+//! the layers is read from the list in `src/lib.rs`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// What a module uses apart from its tests, by the first name behind `crate::`.
+/// Returns the top-level modules that `source` references through `crate::`, ignoring comments and
+/// tests.
 fn used(source: &str) -> impl Iterator<Item = &str> {
     let product = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let code = product.lines().filter(|line| !line.trim_start().starts_with("//"));
@@ -13,7 +15,7 @@ fn used(source: &str) -> impl Iterator<Item = &str> {
 
 fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).expect("the sources are there") {
-        let path = entry.expect("the folder can be read").path();
+        let path = entry.expect("the directory is readable").path();
         if path.is_dir() { sources(&path, found) } else { found.push(path) }
     }
 }
@@ -25,16 +27,16 @@ fn no_layer_uses_one_above_it() {
     let layers: Vec<&str> =
         list.lines().filter_map(|line| line.strip_prefix("//! - `")?.split_once('`')).map(|(layer, _)| layer).collect();
     assert!(layers.len() > 5 && layers.last() == Some(&"replica"), "the list has another form: {layers:?}");
-    // What is not in the list is the contract with the host, which all may use.
+    // Modules that are not in the list form the host interface, which every layer may use.
     let place = |name: &str| layers.iter().position(|layer| *layer == name);
 
     let mut files = Vec::new();
     sources(&root, &mut files);
     let mut faults = Vec::new();
     for file in files.iter().filter(|file| !file.ends_with("lib.rs") && !file.ends_with("tests.rs")) {
-        let module = file.strip_prefix(&root).expect("it was found there").with_extension("");
+        let module = file.strip_prefix(&root).expect("the file was listed under src").with_extension("");
         let own = module.iter().next().and_then(|name| place(name.to_str()?));
-        let source = fs::read_to_string(file).expect("it was found there");
+        let source = fs::read_to_string(file).expect("the file was listed under src");
         faults.extend(
             used(&source).filter(|name| place(name) > own).map(|name| format!("{} uses {name}", module.display())),
         );

@@ -1,4 +1,5 @@
-//! What a replica's lives leave to its next one: a farewell that is taken back, and writes that its host stored.
+//! Tests of a replica's lifecycle: rejoining after a graceful shutdown, replaying stored frames,
+//! bootstrap, instance recycling, mixed versions and sealed frames.
 
 mod life;
 
@@ -14,7 +15,7 @@ use dayfly_core::time::Timestamp;
 use life::{BEGIN, CLUSTER, Life, bodies};
 
 impl Life {
-    /// One that asks others for the database.
+    /// Starts a replica that bootstraps from its peers.
     fn newcomer(name: &str, chance: u64) -> Self {
         Self::with(name, Config::usual(CLUSTER), chance)
     }
@@ -25,7 +26,8 @@ impl Life {
         status["complete"] == true
     }
 
-    /// How this replica shows another one.
+    /// Returns the state that this replica reports for the member `name`, such as `awake` or
+    /// `gone`.
     fn state_of(&mut self, at: u64, name: &str) -> Option<String> {
         let members: serde_json::Value =
             serde_json::from_slice(&self.ask(at, "GET", "/v1/members", "").body).expect("members are JSON");
@@ -39,8 +41,8 @@ fn what_an_earlier_version_would_drop_is_refused_while_it_is_a_member() {
     let mut it = Life::start("it", 32, 1);
     let mut earlier = Life::start("old", 32, 2);
     let mut told = earlier.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 10_000), turn)).frames.remove(0).body;
-    // A frame of the first version says nothing of formats behind the host.
-    let host = told.windows(9).position(|part| part == b"\x08native+6").expect("it tells its host");
+    // Imitate the first release, whose frames have no member format suffix after the host name.
+    let host = told.windows(9).position(|part| part == b"\x08native+6").expect("the frame names its host");
     told.splice(host..host + 9, *b"\x06native");
     it.call(1, |replica, turn| replica.receive(&[told], turn));
     let ends = r#"{"add":["a"],"expires_in":60}"#;
@@ -55,9 +57,9 @@ fn what_an_earlier_version_would_drop_is_refused_while_it_is_a_member() {
         body: br#"{"increment":1}"#.into(),
         ..Request::default()
     };
-    assert_eq!(it.call(4, |replica, turn| replica.invoke(&once, turn)).status, 409, "it could not tell a repetition");
-    assert_eq!(it.ask(4, "POST", "/v1/data/orset/k", r#"{"add":["a"]}"#).status, 200, "all others go on");
-    // It has been upgraded, and woken under the same name.
+    assert_eq!(it.call(4, |replica, turn| replica.invoke(&once, turn)).status, 409, "old members cannot deduplicate");
+    assert_eq!(it.ask(4, "POST", "/v1/data/orset/k", r#"{"add":["a"]}"#).status, 200, "other writes still work");
+    // The old member is upgraded and wakes under the same name.
     let woken = earlier.call(5, |replica, turn| replica.wake(Timestamp(BEGIN + 20_000), turn));
     it.call(6, |replica, turn| replica.receive(&bodies(&woken), turn));
     assert_eq!(it.ask(7, "POST", "/v1/data/orset/k", ends).status, 200);
@@ -78,7 +80,7 @@ fn a_replica_that_wakes_after_its_farewell_is_another_incarnation_with_the_same_
     let first = it.replica.incarnation();
 
     let woken = it.call(5, |replica, turn| replica.wake(Timestamp(BEGIN + 20_000), turn));
-    assert!(it.replica.incarnation() > first, "the farewell still holds");
+    assert!(it.replica.incarnation() > first, "the incarnation did not increase");
     assert!(!woken.started_anew, "its state is not lost");
     peer.call(6, |replica, turn| replica.receive(&bodies(&woken), turn));
     assert_eq!(peer.state_of(7, "it").as_deref(), Some("awake"));
@@ -100,19 +102,19 @@ fn frames_of_writes_that_a_host_stored_make_the_state_again_also_those_for_the_c
         for (at, body) in [r#"{"add":["a","b"]}"#, r#"{"remove":["a"]}"#].into_iter().enumerate() {
             let written = writer.ask(1 + at as u64, "POST", "/v1/data/orset/s", body);
             let after = written.after.expect("a write names its frame");
-            let frame =
-                written.effects.frames.iter().find(|frame| frame.id == after).expect("without a burst it is here");
+            let frame = written.effects.frames.iter().find(|frame| frame.id == after).expect("write batching is off");
             assert_eq!(frame.route, route);
             stored.push(frame.body.clone());
         }
         let mut heir = Life::start("heir", 32, 4);
         let effects = heir.call(5, |replica, turn| replica.replay(&stored, false, turn));
-        assert!(effects.frames.is_empty(), "nobody is told before it wakes");
+        assert!(effects.frames.is_empty(), "no frames are sent before waking");
         assert_eq!(heir.replica.store().root(), writer.replica.store().root());
     }
 }
 
-/// All count, and the first one, as combiner, tells everyone so; the broker gives it to themselves too.
+/// Every replica increments the counter, and the first one combines the deltas. Delivers the
+/// combined frame to all replicas, including the combiner, and returns it.
 fn counted(at: u64, all: &mut [Life]) -> Vec<u8> {
     let written = all.iter_mut().map(|life| life.ask(at, "POST", "/v1/data/gcounter/k", r#"{"increment":1}"#));
     let shares: Vec<Vec<u8>> = written.flat_map(|written| bodies(&written.effects)).collect();
@@ -132,7 +134,7 @@ fn counts_of_writers_that_are_unknown_are_joined_once_a_repair_has_told_of_them(
     for life in known.iter_mut().chain([&mut behind]) {
         life.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 60_000), turn));
     }
-    // Of the frame in which the writers are new it hears nothing.
+    // `behind` misses the first combined frame, which introduces the writers.
     counted(1_000, &mut known);
     let second = counted(2_000, &mut known);
     behind.call(2_200, |replica, turn| replica.receive(&[second], turn));
@@ -140,7 +142,7 @@ fn counts_of_writers_that_are_unknown_are_joined_once_a_repair_has_told_of_them(
         let frames = behind.call(at, Replica::tick).frames;
         frames.into_iter().find(|frame| matches!(frame.route, Route::One(_))).map(|ask| (at, ask.body))
     });
-    let (at, ask) = asked.expect("it asks whoever told it of more than it knows");
+    let (at, ask) = asked.expect("unknown writers trigger a repair request");
     let answer = bodies(&known[0].call(at, |replica, turn| replica.receive(&[ask], turn)));
     let overtaking = counted(at + 1, &mut known);
     behind.call(at + 200, |replica, turn| replica.receive(&[overtaking], turn));
@@ -149,8 +151,8 @@ fn counts_of_writers_that_are_unknown_are_joined_once_a_repair_has_told_of_them(
     assert_eq!(behind.replica.store().root(), known[0].replica.store().root());
 }
 
-/// Each key is written twice, so that every other dot is of nothing that lives. The server writes on between its answers, and no
-/// two of them are of one state.
+/// Each key is written twice, so every second dot belongs to a removed entry. The server keeps
+/// writing between bootstrap responses, so each response comes from a different state.
 #[test]
 fn who_is_filled_while_others_write_learns_of_all_that_is_gone() {
     let (mut server, mut newcomer) = (Life::start("server", 32, 1), Life::newcomer("newcomer", 2));
@@ -175,12 +177,12 @@ fn who_is_filled_while_others_write_learns_of_all_that_is_gone() {
         }
         if newcomer.is_complete(at) {
             let (gaps, entries) = (newcomer.replica.store().gaps(), newcomer.replica.store().entry_count());
-            assert!(gaps.is_empty(), "it never hears of {} dots", gaps.iter().map(|(_, seqs)| seqs.len()).sum::<u64>());
+            assert!(gaps.is_empty(), "{} dots are still missing", gaps.iter().map(|(_, seqs)| seqs.len()).sum::<u64>());
             assert_eq!(entries, server.replica.store().entry_count());
             return;
         }
     }
-    panic!("it is never complete");
+    panic!("the bootstrap did not complete");
 }
 
 #[test]
@@ -191,25 +193,25 @@ fn who_moves_to_a_fresh_instance_goes_on_as_the_same_replica() {
         .map(|life| bodies(&life.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 60_000), turn))));
     it.call(1, |replica, turn| replica.receive(&woken[0], turn));
     let written = it.ask(2, "POST", "/v1/data/gcounter/k", r#"{"increment":2}"#);
-    assert!(it.replica.pack(Timestamp(BEGIN + 3)).is_none(), "its write is under way");
+    assert!(it.replica.pack(Timestamp(BEGIN + 3)).is_none(), "a write is unconfirmed");
     let receipt = Receipt { id: written.after.expect("a write names its frame"), verdict: Verdict::Confirmed };
     let first = written.effects.frames.len() as u64;
     it.call(3, |replica, turn| replica.settle(&[receipt], turn));
 
-    let pieces = it.replica.pack(Timestamp(BEGIN + 4)).expect("nothing is under way");
+    let pieces = it.replica.pack(Timestamp(BEGIN + 4)).expect("the replica is idle");
     let config = Config { bootstrap_ms: 1_000, burst_ms: 0, ..Config::usual(CLUSTER) };
     let broken = it.call(4, |_, turn| Replica::unpack(config.clone(), &pieces[1..], turn).is_err());
-    assert!(broken, "without its head it is none");
+    assert!(broken, "unpacking needs the first piece");
     let before = it.ask(5, "GET", "/v1/members", "").body;
     let (root, incarnation) = (it.replica.store().root(), it.replica.incarnation());
-    let (moved, _) = it.call(5, |_, turn| Replica::unpack(config, &pieces, turn)).expect("it is taken up");
+    let (moved, _) = it.call(5, |_, turn| Replica::unpack(config, &pieces, turn)).expect("the packed state is valid");
     it.replica = moved;
     assert_eq!((it.replica.name(), it.replica.incarnation(), it.replica.store().root()), ("it", incarnation, root));
     assert!(it.is_complete(6));
     assert_eq!(String::from_utf8_lossy(&it.ask(5, "GET", "/v1/members", "").body), String::from_utf8_lossy(&before));
     let again = it.ask(7, "POST", "/v1/data/gcounter/k", r#"{"increment":3}"#);
-    assert!(again.after.expect("a write names its frame").0 > receipt.id.0 + first - 1, "no id is given twice");
-    // The same writer goes on: nobody learns of a new one.
+    assert!(again.after.expect("a write names its frame").0 > receipt.id.0 + first - 1, "frame ids are not reused");
+    // The recycled replica keeps its writer id instead of creating a new one.
     assert_eq!(it.replica.store().writer_count(), 1);
     assert_eq!(String::from_utf8_lossy(&again.body), r#"{"key":"k","type":"gcounter","value":5}"#);
 }
@@ -231,11 +233,11 @@ fn who_moves_while_it_lacks_something_still_asks_for_it() {
     });
     it.call(4, |replica, turn| replica.receive(&second, turn));
 
-    let pieces = it.replica.pack(Timestamp(BEGIN + 5)).expect("nothing is under way");
+    let pieces = it.replica.pack(Timestamp(BEGIN + 5)).expect("the replica is idle");
     let config = Config { burst_ms: 0, ..Config::usual(CLUSTER) };
-    let (moved, _) = it.call(5, |_, turn| Replica::unpack(config, &pieces, turn)).expect("it is taken up");
+    let (moved, _) = it.call(5, |_, turn| Replica::unpack(config, &pieces, turn)).expect("the packed state is valid");
     it.replica = moved;
-    // Roots that are sent to everyone would show the difference anew.
+    // Drop broadcasts: their state digests would trigger a new repair and mask a forgotten one.
     let to_one = |effects: Effects| -> Vec<Vec<u8>> {
         let frames = effects.frames.into_iter().filter(|frame| matches!(frame.route, Route::One(_)));
         frames.map(|frame| frame.body).collect()
@@ -249,7 +251,7 @@ fn who_moves_while_it_lacks_something_still_asks_for_it() {
 }
 
 fn sealed(mut life: Life, key: char) -> Life {
-    life.replica.set_cluster_keys(ClusterKeys::parse(&key.to_string().repeat(32)).expect("it is long enough"));
+    life.replica.set_cluster_keys(ClusterKeys::parse(&key.to_string().repeat(32)).expect("the key is long enough"));
     life
 }
 
@@ -271,7 +273,7 @@ fn frames_that_are_forged_replayed_or_moved_change_nothing() {
     reader.call(2, |replica, turn| replica.receive(&[&for_newcomer[..], &of_strangers].concat(), turn));
     assert!(reader.replica.store().is_empty() && reader.state_of(2, "a").is_none());
     newcomer.call(2, |replica, turn| replica.receive(&for_newcomer, turn));
-    assert_eq!(newcomer.replica.store().entry_count(), 1, "in their own inbox they bring the entry");
+    assert_eq!(newcomer.replica.store().entry_count(), 1, "the addressee accepts the same frames");
 
     let deleted = writer.ask(3, "DELETE", "/v1/data/orset/k", "").effects.frames.remove(0).body;
     reader.call(4, |replica, turn| replica.receive(&[added.clone(), deleted, added], turn));
@@ -314,7 +316,8 @@ fn all_writes_that_were_repeated_elsewhere_during_an_outage_count_once() {
         sent[receiver].extend(lives[receiver].call(5_000, |replica, turn| replica.receive(&bodies, turn)).frames);
     }
     for life in &mut lives {
-        let read = String::from_utf8(life.ask(5_000, "GET", "/v1/data/gcounter/k", "").body).expect("it is JSON");
+        let read =
+            String::from_utf8(life.ask(5_000, "GET", "/v1/data/gcounter/k", "").body).expect("the body is UTF-8");
         assert!(read.ends_with(r#""value":5000}"#), "{read}");
     }
 }

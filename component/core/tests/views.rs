@@ -1,4 +1,5 @@
-//! Views against a sequential model, which computes each query anew from the keys that the same replica shows.
+//! Checks incrementally maintained views against a reference model that recomputes each query from
+//! the same replica's keys.
 
 mod life;
 
@@ -20,10 +21,10 @@ impl Life {
     fn get(&mut self, at: u64, path: &str, query: &str) -> (u16, Value) {
         let request = Request { method: "GET".into(), path: path.into(), query: query.into(), ..Request::default() };
         let answer = self.call(at, |replica, turn| replica.invoke(&request, turn));
-        (answer.status, serde_json::from_slice(&answer.body).expect("answers are JSON"))
+        (answer.status, serde_json::from_slice(&answer.body).expect("responses are JSON"))
     }
 
-    /// Gives the frames.
+    /// Sends a write request, asserts that it succeeds, and returns the frames that it produced.
     fn change(&mut self, at: u64, method: &str, path: &str, body: &Value) -> Vec<Vec<u8>> {
         let answer = self.ask(at, method, path, &body.to_string());
         assert!(answer.status < 300, "{body}: {}", String::from_utf8_lossy(&answer.body));
@@ -31,7 +32,7 @@ impl Life {
     }
 }
 
-/// The rows of a query. `keys`: those of `GET /v1/data`.
+/// Evaluates a query from scratch. `keys` is the listing returned by `GET /v1/data`.
 fn rows(query: &Value, keys: &[Value], views: &[Value]) -> Vec<Value> {
     let from = &query["from"];
     let first = match (from["view"].as_str(), from["prefix"].as_str()) {
@@ -160,7 +161,7 @@ impl Dice {
         operation
     }
 
-    /// One that may use the first so many views.
+    /// Generates a random query that may reference the first `views` views.
     fn query(&mut self, views: usize, depth: usize) -> Value {
         let (data_type, key) = self.key();
         let from = match self.below(5) {
@@ -190,7 +191,7 @@ impl Dice {
     }
 }
 
-/// The rows in the value of a view, in one order.
+/// Returns the rows of a view's result in sorted order, for comparison.
 fn sorted(value: Value) -> Vec<String> {
     let mut rows: Vec<String> = match value {
         Value::Array(rows) => rows.iter().map(Value::to_string).collect(),
@@ -217,7 +218,7 @@ fn views_equal_the_model_under_random_changes() {
                 under_way[1].extend(lives[0].change(at, "PUT", &format!("/v1/views/{}", views.len()), &query));
                 views.push(query);
             }
-            // In any order, and some twice.
+            // Deliver frames in random order, and occasionally twice.
             for _ in 0..dice.below(4).min(under_way[side].len()) {
                 let which = dice.below(under_way[side].len());
                 let frame =
@@ -228,7 +229,8 @@ fn views_equal_the_model_under_random_changes() {
             for (name, query) in views.iter().enumerate() {
                 let (status, mut answer) = lives[side].get(at, &format!("/v1/views/{name}"), "");
                 if side == 1 && [404, 409].contains(&status) {
-                    // A definition is still under way.
+                    // The view's definition, or one that it references, has not reached this
+                    // replica yet.
                     continue;
                 }
                 assert!(status == 200 && answer["filling"].is_null(), "seed {seed}: {answer}");
@@ -271,7 +273,7 @@ fn a_large_view_is_marked_while_it_fills_and_then_follows_a_change_at_once() {
             && first.body.ends_with(br#""filling":true}"#)
     );
     assert!(first.effects.next_tick == Some(Timestamp(BEGIN + 2)) && !first.effects.quiet);
-    // Behind the place that the fill has reached, and before it.
+    // Update one key that the backfill has already passed and one that it has not reached.
     it.change(2, "POST", "/v1/batch", &json!([counters(0, 1)[0], counters(39_999, 40_000)[0]]));
     assert!(filling(&mut it) && it.call(2, |replica, turn| replica.changed(turn)).is_empty());
     while filling(&mut it) {
@@ -279,7 +281,7 @@ fn a_large_view_is_marked_while_it_fills_and_then_follows_a_change_at_once() {
     }
     assert_eq!(it.call(2, |replica, turn| replica.changed(turn)), [watched]);
     assert_eq!(it.get(2, "/v1/views/all", "until=40002"), (200, json!({"view": "all", "value": 40_002})));
-    // To compute it anew would take hundreds of calls.
+    // The view must update within this one call. A full recomputation would take hundreds.
     it.change(2, "POST", "/v1/batch", &counters(7, 8));
     assert_eq!(it.call(2, |replica, turn| replica.changed(turn)), [watched]);
     assert_eq!(it.get(2, "/v1/views/all", "until=40004").0, 503);

@@ -1,64 +1,67 @@
-//! What a token permits.
+//! The claims of an access token, and the permissions that they grant.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The claims of a token (RFC 7519). Others are ignored.
+/// The claims of a JSON Web Token (RFC 7519) that Dayfly uses. Other claims are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Claims {
-    /// When it expires, in seconds since 1970.
+    /// Expiry time, in Unix seconds.
     pub exp: u64,
-    /// When it becomes valid, in seconds since 1970.
+    /// Time before which the token is not valid, in Unix seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nbf: Option<u64>,
-    /// The clusters for which it is valid; none: all that have its key.
+    /// Names of the clusters that accept the token. If `None`, any cluster with the signing key
+    /// does.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "one_or_many")]
     pub aud: Option<Vec<String>>,
-    /// Whose token it is, which scopes idempotency keys. Some issuers write a number here.
+    /// The token's subject, which scopes idempotency keys. It is any JSON value, because some
+    /// issuers use a number.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sub: Option<serde_json::Value>,
-    /// The origins of the pages that may use it; none: all that the host lets in.
+    /// Web origins that may use the token. If `None`, any origin that the host allows may.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origins: Option<Vec<String>>,
-    /// Its rights.
+    /// The permissions that the token grants.
     #[serde(rename = "dayfly")]
     pub grants: Vec<Grant>,
 }
 
-/// Rights on some keys. Unknown members are refused, since a misspelt `prefix` would grant all keys.
+/// A set of rights on the keys that match a prefix and type. Unknown members are rejected, since
+/// ignoring a misspelled `prefix` would grant access to all keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Grant {
-    /// What may be done.
+    /// The rights that are granted.
     pub may: Vec<Right>,
-    /// What the names of the keys begin with.
+    /// The grant applies only to keys that start with this prefix.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub prefix: String,
-    /// The types of the keys; none: all.
+    /// The data types that the grant applies to, or `None` for all types.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub types: Option<Vec<String>>,
 }
 
-/// Something that a token may permit. None implies another.
+/// A permission that a token can grant. No right implies any other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Right {
-    /// Read and list keys.
+    /// Permits reading and listing keys.
     Read,
-    /// Apply the operations of a key's type.
+    /// Permits applying operations to a key.
     Write,
-    /// Delete whole keys.
+    /// Permits deleting entire keys.
     Delete,
-    /// Follow keys as an event stream.
+    /// Permits watching keys as an event stream.
     Watch,
-    /// Status, members, metrics, wakes and snapshots.
+    /// Permits administrative requests, such as status, members, metrics, wake-ups and snapshots.
     Admin,
 }
 
 impl Right {
-    /// All of them.
+    /// Every right, in declaration order.
     pub const ALL: [Self; 5] = [Self::Read, Self::Write, Self::Delete, Self::Watch, Self::Admin];
 }
 
@@ -69,7 +72,8 @@ impl fmt::Display for Right {
 }
 
 impl Claims {
-    /// Whether it has this right on all keys that begin with `prefix` and have this type; without a type, on those of all types.
+    /// Returns whether the token grants `right` on all keys that start with `prefix` and have
+    /// `data_type`. If `data_type` is `None`, the grant must cover all types.
     pub fn permit(&self, right: Right, prefix: &str, data_type: Option<&str>) -> bool {
         let has_type = |types: &Vec<String>| types.iter().any(|granted| Some(&**granted) == data_type);
         self.grants.iter().any(|grant| {
@@ -78,7 +82,7 @@ impl Claims {
     }
 }
 
-/// RFC 7519, section 4.1.3, permits a single audience without a list.
+/// Deserializes `aud`, which may be a single string or a list (RFC 7519, section 4.1.3).
 fn one_or_many<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]

@@ -1,7 +1,9 @@
-//! All cryptography of Dayfly: access tokens, and the sealing of frames and stored state. `docs/guides/security.md` describes both.
+//! Dayfly's cryptography: access tokens, and the encryption (sealing) of frames and checkpoints.
+//! Both are described in `docs/guides/security.md`.
 //!
-//! The component verifies and seals with it, and the program makes tokens. It reads no clock and no randomness. No error repeats a key
-//! or a token.
+//! The component uses this crate to verify tokens and seal data, and the `dayfly` binary uses it to
+//! issue tokens. Callers supply the time and randomness. Error messages never contain a key or a
+//! token.
 
 mod claims;
 mod seal;
@@ -11,10 +13,11 @@ pub use claims::{Claims, Grant, Right};
 pub use seal::{ClusterKeys, NONCE_BYTES, OVERHEAD_BYTES, Opened, Place, Unopened};
 pub use token::{TokenKeys, fingerprint, new_ed25519_keys, new_secret, read_unverified};
 
-/// The shortest secret. RFC 7518, section 3.2, asks for 256 bits.
+/// Minimum length of a secret. RFC 7518, section 3.2, requires 256 bits.
 const SECRET_BYTES_MIN: usize = 32;
 
-/// The keys of a setting, numbered from 1. Files of secrets come with line ends and byte-order marks.
+/// Splits a setting into its keys, numbered from 1. Tolerates the line endings and byte order marks
+/// that secret files often contain.
 fn listed(setting: &str) -> impl Iterator<Item = (usize, &str)> {
     (1..).zip(
         setting.trim_start_matches('\u{feff}').split([',', '\n', '\r']).map(str::trim).filter(|key| !key.is_empty()),

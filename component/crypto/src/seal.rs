@@ -1,15 +1,16 @@
-//! Frames and stored parts, encrypted and authenticated by XChaCha20-Poly1305.
+//! Encrypts and authenticates frames and checkpoint parts with XChaCha20-Poly1305.
 //!
-//! | bytes | |
+//! | bytes | content |
 //! |---|---|
-//! | 1 | `MARK`, where an unsealed frame has its version |
-//! | 1 | the [`Place`] that it is for |
-//! | 4 | the id of the key |
+//! | 1 | `MARK`, in the position of an unsealed frame's version |
+//! | 1 | the destination, a [`Place`] |
+//! | 4 | the key id |
 //! | 24 | the nonce |
-//! | n + 16 | the ciphertext and its tag |
+//! | n + 16 | the ciphertext and authentication tag |
 //!
-//! The first six bytes and the address are the associated data. Nonces are random: a counter would repeat in a cloned or restored
-//! instance, and 192 bits do not collide.
+//! The associated data is the first six bytes and the destination address. Nonces are random,
+//! because a counter would repeat in a cloned or restored instance. At 192 bits, collisions are
+//! negligible.
 
 use std::borrow::Cow;
 
@@ -21,61 +22,64 @@ use crate::{SECRET_BYTES_MIN, listed};
 
 const MARK: u8 = 0xe5;
 const HEAD_BYTES: usize = 6;
-/// How much randomness sealing takes.
+/// Length of the random nonce that each sealing operation needs.
 pub const NONCE_BYTES: usize = 24;
-/// What sealing adds.
+/// Number of bytes by which sealed data is longer than its plaintext.
 pub const OVERHEAD_BYTES: usize = HEAD_BYTES + NONCE_BYTES + 16;
 
-/// Where sealed bytes belong. The numbers are stored: never change one.
+/// The destination that sealed data is bound to. The discriminants are persisted, so they must
+/// never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// The inboxes of all replicas, and the log.
+    /// A broadcast to the inboxes of all replicas and to the broker log.
     Everyone = 0,
-    /// The inbox of one replica.
+    /// The inbox of one specific replica.
     Inbox = 1,
-    /// The queue `anyone`.
+    /// The broker's `anyone` queue.
     Anyone = 2,
-    /// The queue `combiner`.
+    /// The broker's `combiner` queue.
     Combiner = 3,
-    /// The log alone.
+    /// The broker log only.
     Log = 4,
-    /// A folder or a key-value store.
+    /// A checkpoint store, such as a directory or a key-value store.
     Storage = 5,
 }
 
-/// The keys of the setting `cluster-keys`; at least one. The first seals, and all open. `None` stands for what is not sealed.
+/// The keys from the `cluster-keys` setting, of which there is at least one. The first key
+/// encrypts, and any key can decrypt. A `None` entry stands for unencrypted data.
 #[derive(Clone)]
 pub struct ClusterKeys(Vec<Option<([u8; 4], XChaCha20Poly1305)>>);
 
-/// What was sealed.
+/// Successfully decrypted data.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Opened<'b> {
     /// The plaintext.
     pub bytes: Cow<'b, [u8]>,
-    /// Whether another key than the first had sealed it.
+    /// Whether a key other than the first was used, so that the data should be sealed again.
     pub is_outdated: bool,
 }
 
-/// Why bytes cannot be opened.
+/// The reason why data could not be decrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unopened {
-    /// They are not sealed, and `none` is not among the keys.
+    /// The data is not sealed, and `cluster-keys` does not include `none`.
     Unsealed,
-    /// They name a key that is not here, and this place.
+    /// The data was sealed for the given destination with a key that is not configured.
     OtherKey(Place),
-    /// They were changed, or are for another place or address.
+    /// The data was modified, or was sealed for a different destination or address.
     Forged,
 }
 
 impl Default for ClusterKeys {
-    /// Without the setting nothing is sealed.
+    /// Returns the keys used when `cluster-keys` is not set, which leave data unencrypted.
     fn default() -> Self {
         Self(vec![None])
     }
 }
 
 impl ClusterKeys {
-    /// Reads the setting. An error continues a sentence that begins with the setting's name.
+    /// Parses the `cluster-keys` setting. The caller must prefix the error text with the setting's
+    /// name.
     pub fn parse(setting: &str) -> Result<Self, String> {
         let key = |(number, secret): (usize, &str)| match secret {
             "none" => Ok(None),
@@ -90,7 +94,8 @@ impl ClusterKeys {
         if keys.is_empty() { Err("has no key".to_owned()) } else { Ok(Self(keys)) }
     }
 
-    /// Seals bytes for a place, and for the cluster and the replica of `address`. `nonce` gives fresh randomness.
+    /// Encrypts `plain` with the first key, bound to `place` and to `address` (cluster and replica
+    /// name). `nonce` must return fresh random bytes.
     pub fn seal(
         &self,
         plain: Vec<u8>,
@@ -103,11 +108,12 @@ impl ClusterKeys {
         [&[MARK, place as u8][..], id, &nonce, &plain].into_iter().for_each(|part| sealed.extend_from_slice(part));
         let associated = associated(&sealed[..HEAD_BYTES], place, address);
         let tag = cipher.encrypt_in_place_detached(&nonce.into(), &associated, &mut sealed[HEAD_BYTES + NONCE_BYTES..]);
-        sealed.extend_from_slice(&tag.expect("only more than 256 GiB are refused"));
+        sealed.extend_from_slice(&tag.expect("encryption fails only above 256 GiB"));
         sealed
     }
 
-    /// Opens bytes that were sealed for one of these places, and for this cluster and replica.
+    /// Decrypts `bytes`, which must have been sealed for one of `places` and for `address` (cluster
+    /// and replica name).
     pub fn open<'b>(&self, bytes: &'b [u8], places: &[Place], address: [&str; 2]) -> Result<Opened<'b>, Unopened> {
         if bytes.len() < OVERHEAD_BYTES || bytes[0] != MARK {
             let index = self.0.iter().position(Option::is_none).ok_or(Unopened::Unsealed)?;
@@ -125,7 +131,8 @@ impl ClusterKeys {
 
 fn associated(head: &[u8], place: Place, [cluster, replica]: [&str; 2]) -> Vec<u8> {
     match place {
-        // A folder may be restored into a cluster of another name.
+        // Checkpoints are not bound to the cluster name, so that they can be restored into another
+        // cluster.
         Place::Storage => head.to_vec(),
         Place::Inbox => [head, cluster.as_bytes(), b"/", replica.as_bytes()].concat(),
         Place::Everyone | Place::Anyone | Place::Combiner | Place::Log => [head, cluster.as_bytes()].concat(),
@@ -140,7 +147,8 @@ mod tests {
 
     const KEY: &str = "0123456789abcdef0123456789abcdef";
 
-    /// Made by libsodium, after the table above. Stored data depends on it.
+    /// The expected bytes were produced by libsodium from the layout in the module docs. Existing
+    /// checkpoints depend on this format.
     #[test]
     fn the_format_is_as_described() {
         let sealed = ClusterKeys::parse(KEY).unwrap().seal(b"dayfly".to_vec(), Place::Inbox, ["c", "r"], || [9; 24]);

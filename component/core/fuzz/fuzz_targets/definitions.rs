@@ -1,4 +1,5 @@
-//! Definitions of views and triggers, and the URLs in them. Any text is taken or refused, and what is taken can be computed.
+//! Fuzzes the parsers for view definitions, trigger definitions and trigger URLs. No input may
+//! cause a panic, and every accepted definition must be evaluable.
 
 #![no_main]
 
@@ -15,13 +16,13 @@ const DATA: &str =
 fuzz_target!(|text: &str| {
     let (first, second) = text.split_once('\n').unwrap_or((text, ""));
     if let Ok(url) = Url::parse(first).and_then(|url| url.follow(second)) {
-        // A slash may have been added to one that was as long as it may be.
+        // Formatting may add a slash, which can push a URL of maximum length over the limit.
         assert!(Url::parse(&url.to_string()).map_or(text.len() > 2_000, |again| again == url));
         assert!(Hosts::parse(&url.authority()).is_ok_and(|hosts| hosts.check(&url).is_ok()));
     }
     let mut turn = Turn { now: Timestamp(1 << 40), chance: &mut || 7 };
-    let (mut replica, _) =
-        Replica::start(Config { bootstrap_ms: 0, ..Config::usual("fuzz") }, &mut turn).expect("it is the usual one");
+    let (mut replica, _) = Replica::start(Config { bootstrap_ms: 0, ..Config::usual("fuzz") }, &mut turn)
+        .expect("the default configuration is valid");
     replica.wake(Timestamp(1 << 41), &mut turn);
     for (method, path, body) in [
         ("PUT", "/v1/views/v", first),
@@ -35,7 +36,8 @@ fuzz_target!(|text: &str| {
         let request = Request { method: method.into(), path: path.into(), body: body.into(), ..Request::default() };
         let answer = replica.invoke(&request, &mut turn).body;
         assert!(
-            answer.is_empty() || dayfly_core::json::check(str::from_utf8(&answer).expect("answers are UTF-8")).is_ok()
+            answer.is_empty()
+                || dayfly_core::json::check(str::from_utf8(&answer).expect("responses are UTF-8")).is_ok()
         );
     }
 });

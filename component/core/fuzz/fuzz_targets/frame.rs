@@ -1,5 +1,6 @@
-//! Any bytes as a frame: they are refused by name or decode to what encodes to the same bytes, and a replica that takes
-//! them in stays sound, answers, and can hand on what it took in.
+//! Fuzzes frame decoding. Any input must either be rejected or re-encode to the same bytes. A
+//! replica that receives the frame must keep its invariants, serve reads and save a loadable
+//! checkpoint.
 
 #![no_main]
 
@@ -17,11 +18,12 @@ use dayfly_core::snapshot::LogMark;
 use dayfly_core::time::{Timestamp, Turn};
 use libfuzzer_sys::fuzz_target;
 
-/// A short name, so that few bytes of a frame are the same in all.
+/// The cluster name is short to minimize the fixed bytes that the fuzzer has to guess.
 const CLUSTER: &str = "c";
 
 fuzz_target!(|input: &[u8]| {
-    // Two thirds of the inputs are what stands behind a header, or behind that of a chunk of writes: most is to find there.
+    // Two thirds of the inputs get a valid frame header (half of those also the delta tag), so that
+    // the fuzzer spends most of its time in the body decoders.
     let Some((way, rest)) = input.split_first() else { return };
     let bytes = &*match way % 3 {
         0 => rest.to_vec(),
@@ -40,7 +42,7 @@ fuzz_target!(|input: &[u8]| {
     }
     replica.call(|replica, turn| replica.receive(&[bytes.to_vec()], turn));
     replica.check();
-    // What was taken in can be written over, saved, and loaded elsewhere.
+    // The merged state must still accept writes and survive a save and load into another replica.
     for (data_type, operation) in OWN {
         replica.request("POST", &format!("/v1/data/{data_type}/k"), operation);
     }
@@ -55,7 +57,7 @@ fuzz_target!(|input: &[u8]| {
     assert_eq!(other.replica.store().root(), replica.replica.store().root());
 });
 
-/// What stands before the body of a frame.
+/// Returns a valid encoded frame header, without a body.
 fn header() -> Vec<u8> {
     let sender = Record {
         name: "n".into(),
@@ -66,13 +68,20 @@ fn header() -> Vec<u8> {
         region: "".into(),
         zone: "".into(),
     };
-    let frame = Frame { era: Era(0), sender, complete: true, root: Digest::default(), log: LogMark::default(), body: Body::Beat };
+    let frame = Frame {
+        era: Era(0),
+        sender,
+        complete: true,
+        root: Digest::default(),
+        log: LogMark::default(),
+        body: Body::Beat,
+    };
     let mut bytes = frame.encode(CLUSTER);
     bytes.pop();
     bytes
 }
 
-/// What the replica wrote itself.
+/// Local writes, as data type and JSON operation, for the fuzzed frame to merge with.
 const OWN: [(&str, &str); 11] = [
     ("gcounter", r#"{"increment":1}"#),
     ("pncounter", r#"{"decrement":1}"#),
@@ -113,7 +122,7 @@ impl Driven {
         self.call(|replica, turn| replica.invoke(&request, turn))
     }
 
-    /// The state is sound, and every key can be read.
+    /// Asserts that the store's invariants hold and that every key is readable.
     fn check(&mut self) {
         self.replica.store().assert_sound();
         for path in ["/v1/keys", "/v1/members", "/v1/status"] {

@@ -1,5 +1,5 @@
-//! Values and numbers as clients send them. Whatever is taken has one form that is taken again and stays, and numbers have one
-//! order.
+//! Fuzzes JSON parsing and number handling. Canonicalization must be idempotent, and number
+//! comparison must be antisymmetric and consistent with the canonical form.
 
 #![no_main]
 

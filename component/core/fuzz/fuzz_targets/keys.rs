@@ -1,4 +1,5 @@
-//! Settings of keys, tokens and sealed frames: any bytes are read without a panic, and none pass without the key.
+//! Fuzzes the parsers for key settings, access tokens and sealed frames. No input may cause a panic
+//! or pass verification without the key.
 
 #![no_main]
 
@@ -10,10 +11,15 @@ const SECRET: &str = "a:hs256:0123456789abcdef0123456789abcdef";
 fuzz_target!(|bytes: &[u8]| {
     let text = String::from_utf8_lossy(bytes);
     let _ = (TokenKeys::parse(&text), read_unverified(&text));
-    assert!(TokenKeys::parse(SECRET).expect("it is a key").verify(&text).is_err());
-    assert!(ClusterKeys::parse(SECRET).expect("it is a key").open(bytes, &[Place::Inbox], ["c", "r"]).is_err());
+    assert!(TokenKeys::parse(SECRET).expect("SECRET is a valid key").verify(&text).is_err());
+    assert!(
+        ClusterKeys::parse(SECRET).expect("SECRET is a valid key").open(bytes, &[Place::Inbox], ["c", "r"]).is_err()
+    );
     if let Ok(keys) = ClusterKeys::parse(&text) {
         let sealed = keys.seal(b"frame".to_vec(), Place::Inbox, ["c", "r"], || [7; 24]);
-        assert_eq!(*keys.open(&sealed, &[Place::Inbox], ["c", "r"]).expect("it is its own").bytes, *b"frame");
+        assert_eq!(
+            *keys.open(&sealed, &[Place::Inbox], ["c", "r"]).expect("a key opens the frame that it sealed").bytes,
+            *b"frame"
+        );
     }
 });

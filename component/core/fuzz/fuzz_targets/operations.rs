@@ -1,5 +1,6 @@
-//! Sequences of what clients, the broker and the platform do to three replicas. Whatever the order, nothing panics and
-//! every state is sound; and once the faults stop, all are equal.
+//! Fuzzes a three-replica cluster with sequences of client requests, broker faults and lifecycle
+//! events. Nothing may panic, every store must keep its invariants, and the replicas must converge
+//! once the faults stop.
 
 #![no_main]
 
@@ -16,7 +17,7 @@ use libfuzzer_sys::fuzz_target;
 const REPLICAS: usize = 3;
 const NAMES: [&str; REPLICAS] = ["r0", "r1", "r2"];
 const KEYS: [&str; 3] = ["k", "l", "%6d"];
-/// Operations of each type, right and wrong.
+/// Valid and invalid operations, as data type and JSON body.
 const OPERATIONS: [(&str, &str); 18] = [
     ("gcounter", r#"{"increment":1}"#),
     ("gcounter", r#"{"increment":18446744073709551615}"#),
@@ -51,7 +52,7 @@ enum Act {
         operation: u8,
         key: u8,
     },
-    /// A paged read with any cursor.
+    /// Reads a page with an arbitrary cursor.
     Page {
         replica: u8,
         operation: u8,
@@ -98,7 +99,7 @@ enum Act {
         replica: u8,
         seconds: u8,
     },
-    /// Killed, and started again under its name with what it had saved, or empty.
+    /// Kills the replica and restarts it under the same name, from a checkpoint if `saved` is set.
     Restart {
         replica: u8,
         saved: bool,
@@ -109,7 +110,7 @@ struct Host {
     replica: Replica,
     seed: u64,
     inbox: VecDeque<Vec<u8>>,
-    /// Frames whose outcome it has not heard.
+    /// Published frames for which the replica has not received a publish outcome yet.
     published: Vec<FrameId>,
     is_awake: bool,
 }
@@ -174,7 +175,7 @@ impl Cluster {
     }
 
     fn request(&mut self, index: usize, request: &Request) {
-        // A platform wakes what it invokes.
+        // Like a serverless platform, wake the replica before invoking it.
         if !self.hosts[index].is_awake {
             self.wake(index, 60);
         }
@@ -273,7 +274,7 @@ impl Cluster {
             true => self.hosts[index].replica.save(0).parts.into_iter().map(|part| part.chunk).collect(),
             false => Vec::new(),
         };
-        // Time passes while a process starts, so that the new life is a later one.
+        // Advance the clock so that the restarted replica gets a higher incarnation number.
         self.now += 1;
         let mut host = self.start(index, false);
         std::mem::swap(&mut host.inbox, &mut self.hosts[index].inbox);
@@ -286,7 +287,8 @@ impl Cluster {
         self.wake(index, 60);
     }
 
-    /// No more faults: frames arrive and are confirmed, and everybody is awake. Five minutes later all are equal.
+    /// Runs the cluster without faults, and panics unless it converges within five simulated
+    /// minutes.
     fn heal(&mut self) {
         for step in 0..3_000 {
             for index in 0..REPLICAS {

@@ -1,5 +1,5 @@
-//! Answers: status, headers and JSON. What every answer carries (`dayfly-replica`, `dayfly-complete`) and what a
-//! write's answer carries (`dayfly-context`) is the caller's to add.
+//! Builds the status, headers and JSON body of API responses. The caller adds the headers that
+//! depend on the replica: `dayfly-replica`, `dayfly-complete` and `dayfly-context`.
 
 use std::fmt::Write as _;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -17,27 +17,28 @@ use crate::values::cell::DataType;
 use crate::values::json;
 use crate::views::View;
 
-/// The most bytes of values in one response.
+/// Maximum total size of the values in one response, in bytes.
 pub const ANSWER_MAX_BYTES: usize = 4 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
     pub status: u16,
-    /// Headers, names in lower case.
+    /// Header names and values. Names are lowercase.
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
-    /// It is of a view that has not caught up.
+    /// Whether the body is the result of a view that is still backfilling.
     pub is_filling: bool,
 }
 
 impl Answer {
-    /// A key with its value, which is JSON; without one, with the value of a key that has no entry.
+    /// Builds the response for one key from its JSON `value`. If `value` is `None`, the type's
+    /// empty value is used.
     pub fn value(name: &str, data_type: DataType, value: Option<&str>, ends: Option<Timestamp>) -> Self {
         let value = value.unwrap_or_else(|| empty_value(data_type));
         Self::json(200, item(name, data_type, Some(value), ends).into_bytes())
     }
 
-    /// With the locked rights of a bounded counter, if it has any.
+    /// Adds a bounded counter's `locked` amount to the JSON body, if the amount is positive.
     pub fn with_locked(mut self, locked: i128) -> Self {
         if locked > 0 {
             self.body.pop();
@@ -46,10 +47,10 @@ impl Answer {
         self
     }
 
-    /// A view with its result.
+    /// Builds the response with a view's current result.
     pub fn view(name: &str, view: &View, is_filling: bool) -> Result<Self, Refusal> {
         let value = match view.value(ANSWER_MAX_BYTES) {
-            // It may yet become smaller.
+            // The result is too large now, but may shrink before the backfill completes.
             Err(_) if is_filling => return Err(Refusal::NotYet),
             value => value?,
         };
@@ -58,7 +59,8 @@ impl Answer {
         Ok(Self { is_filling, ..Self::json(200, body.into_bytes()) })
     }
 
-    /// A page of what has these names, as the member `kind`.
+    /// Builds one page of a list under the JSON member `kind`. `show` renders each name, or returns
+    /// `None` to skip it.
     pub fn named<'n>(
         kind: &str,
         names: impl Iterator<Item = &'n Rc<str>>,
@@ -76,7 +78,7 @@ impl Answer {
         Self::json(200, format!(r#"{{"{kind}":[{}]{next}}}"#, items.join(",")).into_bytes())
     }
 
-    /// The fields of a map with the greatest numbers, greatest first.
+    /// Builds the response to a `top` query on a map. `fields` must be sorted by descending value.
     pub fn top(name: &str, fields: &[(Rc<str>, DataType, String)]) -> Self {
         let field = |(field, data_type, number): &(Rc<str>, DataType, String)| {
             let field = serde_json::Value::from(&**field);
@@ -88,12 +90,13 @@ impl Answer {
         Self::json(200, body.into_bytes())
     }
 
-    /// 204, without a body.
+    /// Builds a 204 response without a body.
     pub fn no_content() -> Self {
         Self { status: 204, headers: Vec::new(), body: Vec::new(), is_filling: false }
     }
 
-    /// How many operations of a batch were applied, which is all of them, and if that is asked for, whether each changed anything.
+    /// Builds the response to a batch: the number of operations applied and, if requested, whether
+    /// each one changed the state.
     pub fn applied(operations: usize, changed: Option<&[bool]>) -> Self {
         #[derive(Serialize)]
         struct Body<'c> {
@@ -104,7 +107,7 @@ impl Answer {
         Self::of(200, &Body { applied: operations, changed })
     }
 
-    /// A page of the members, which must come in the order of their names.
+    /// Builds one page of the member list. `members` must be sorted by name.
     pub fn members<'m>(members: impl IntoIterator<Item = MemberView<'m>>, page: &MembersPage) -> Self {
         #[derive(Serialize)]
         struct Body<'m> {
@@ -117,7 +120,8 @@ impl Answer {
         let listed: Vec<MemberView<'m>> = rest.by_ref().take(page.limit).collect();
         debug_assert!(listed.is_sorted_by(|a, b| a.name < b.name), "members come in the order of their names");
         let next = rest.next().and(listed.last()).map(|member| member.name);
-        // Leases are renewed and roots differ all the time, and that is no news.
+        // Leave `awake_until` and `agrees` out of the `ETag`. They change constantly and would wake
+        // every client that watches the member list.
         let mut digest = DefaultHasher::new();
         for member in &listed {
             let MemberView { name, state, host, region, zone, awake_until: _, incarnation, agrees: _ } = member;
@@ -133,7 +137,7 @@ impl Answer {
         Self::of(200, status)
     }
 
-    /// A refusal, with `allow` on 405 and `retry-after` on 503.
+    /// Builds an error response, with headers such as `allow` for 405 and `retry-after` for 503.
     pub fn refusal(refusal: &Refusal) -> Self {
         #[derive(Serialize)]
         struct Fault {
@@ -164,7 +168,7 @@ impl Answer {
         answer
     }
 
-    /// With a tag that is another whenever the body is, unless it has one.
+    /// Adds an `ETag` computed from the body, unless the response already has one.
     pub fn tagged(mut self) -> Self {
         if self.etag().is_none() {
             let mut digest = DefaultHasher::new();
@@ -174,12 +178,12 @@ impl Answer {
         self
     }
 
-    /// Its tag.
+    /// Returns the value of the `ETag` header, if any.
     pub fn etag(&self) -> Option<&str> {
         self.headers.iter().find(|(name, _)| name == "etag").map(|(_, value)| &**value)
     }
 
-    /// In its place: who asked has it already.
+    /// Converts the response to `304 Not Modified`, keeping only the `ETag` header.
     pub fn not_modified(mut self) -> Self {
         self.headers.retain(|(name, _)| name == "etag");
         Self { status: 304, body: Vec::new(), ..self }
@@ -196,9 +200,9 @@ impl Answer {
     }
 }
 
-/// A key with its value, if it has one, and when it ends.
+/// Renders a key as a JSON object, with its value and expiry time if present.
 pub fn item(name: &str, data_type: DataType, value: Option<&str>, ends: Option<Timestamp>) -> String {
-    // Every write is answered with one, so it is allocated once and no formatter is asked.
+    // Avoid `format!` and reallocation, since this runs for the response to every write.
     let mut item = String::with_capacity(name.len() + value.map_or(0, str::len) + 48);
     item.push_str("{\"key\":");
     json::push_text(&mut item, name);
@@ -210,14 +214,14 @@ pub fn item(name: &str, data_type: DataType, value: Option<&str>, ends: Option<T
         item.push_str(value);
     }
     if let Some(at) = ends {
-        write!(item, ",\"expires_at\":{}", at.0).expect("a String takes all");
+        write!(item, ",\"expires_at\":{}", at.0).expect("writing to a String cannot fail");
     }
     item.push('}');
     item
 }
 
 fn to_json(value: &(impl Serialize + ?Sized)) -> Vec<u8> {
-    serde_json::to_vec(value).expect("texts, numbers and lists of them can all be JSON")
+    serde_json::to_vec(value).expect("response bodies are serializable")
 }
 
 #[cfg(test)]
@@ -377,9 +381,9 @@ mod tests {
         assert_eq!(page(Some("a-1"), 2), (owned(&["a1", "b"]), Some("b".into())));
         assert_eq!(page(Some("b"), 2), (owned(&["c"]), None));
         assert_eq!(page(Some("c"), 2), (owned(&[]), None));
-        // The last page is full, and nothing is left.
+        // A full last page has no `next` cursor.
         assert_eq!(page(Some("a1"), 2), (owned(&["b", "c"]), None));
-        // The member of that name is gone.
+        // The cursor names a member that no longer exists.
         assert_eq!(page(Some("a0"), 1), (owned(&["a1"]), Some("a1".into())));
     }
 
@@ -474,7 +478,7 @@ mod tests {
         );
     }
 
-    /// A store with these keys; a map has several leaves.
+    /// Builds a store that contains `keys`. Each map gets several fields.
     fn store_of(keys: &BTreeSet<(String, DataType)>) -> Store {
         let mut store = Store::new();
         let mut write = Write::begin(&mut store, WriterId(1), usize::MAX);
@@ -486,7 +490,7 @@ mod tests {
                 }
                 write.put(&Cell { path: vec!["b".into(), "c".into()], leaf: DataType::GSet, ..cell }, b"1").unwrap();
             } else {
-                // Counters parse what they are given.
+                // The store parses counter payloads, so they must be well-formed.
                 let payload: &[u8] =
                     if data_type.is_counter() && *data_type != DataType::GCounter { &[1, 0] } else { &[1] };
                 write.put(&cell, payload).unwrap();
@@ -496,7 +500,7 @@ mod tests {
         store
     }
 
-    /// What a page lists, and the text of its `next`.
+    /// Returns the keys on a page and its `next` cursor.
     fn listed(store: &Store, page: &KeysPage) -> (Vec<(String, DataType)>, Option<String>) {
         let body = body(&Answer::keys(store, page));
         let keys = body["keys"].as_array().unwrap().iter().map(|key| {
@@ -538,7 +542,7 @@ mod tests {
 
     #[test]
     fn the_leaves_of_a_large_map_are_leapt_over() {
-        // Were they walked, these pages would look at each of the 20,000 leaves a thousand times.
+        // If listing visited every map field, this test would scan 20,000 cells a thousand times.
         let mut store = Store::new();
         let mut write = Write::begin(&mut store, WriterId(1), usize::MAX);
         for field in 0..20_000 {
@@ -588,7 +592,7 @@ mod tests {
                 prop_assert!(next.is_none() || listed.len() == limit, "a page is full or the last");
                 seen.extend(listed);
                 let Some(next) = next else { break };
-                // Read back from its text, as it comes from a client.
+                // Parse the cursor from a query string, as if a client had sent it.
                 page = KeysPage::parse(&format!("limit={limit}&after={next}")).unwrap();
                 page.prefix = prefix.clone();
             }

@@ -1,5 +1,5 @@
-//! Bodies: JSON that is checked while it is taken in, so that no body makes the replica allocate much more than the body's
-//! length, or recurse deeper than [`NESTING_MAX`].
+//! Parses JSON request bodies. Limits are enforced during parsing, so that a body cannot cause
+//! unbounded allocation or recursion deeper than [`NESTING_MAX`].
 
 use serde_json::value::RawValue;
 
@@ -13,13 +13,15 @@ use crate::values::number;
 
 pub const BODY_MAX_BYTES: usize = 2 * 1024 * 1024;
 pub const BATCH_MAX_OPERATIONS: usize = 10_000;
-/// With its name, a definition fits the smallest frame.
+/// Maximum size of a view or trigger definition, chosen so that the definition and its name fit in
+/// the smallest frame.
 const DEFINITION_MAX_BYTES: usize = 8 * 1024;
-/// The most keys that one request reads.
+/// Maximum number of keys in one `POST /v1/read` request.
 const KEYS_MAX: usize = 1_000;
 
-/// How much memory one operation's JSON may take, in bytes. An object takes up to a hundred times the length of its text; without a
-/// bound a body of many small ones would exhaust the memory of the instance. The largest payload stays far below.
+/// Memory limit for the parsed JSON of one operation, in bytes. A parsed object can be a hundred
+/// times larger than its text, so a body of many small objects could otherwise exhaust the
+/// instance's memory. The largest valid payload is far below this limit.
 const PARSED_MAX_BYTES: usize = 32 * 1024 * 1024;
 
 pub fn refuse_any(request: &Request) -> Result<(), Refusal> {
@@ -29,7 +31,7 @@ pub fn refuse_any(request: &Request) -> Result<(), Refusal> {
     Err(Refusal::BadRequest(format!("a {} takes no body; send operations with POST", request.method)))
 }
 
-/// The operation in the body of a request for one key.
+/// Parses the body of a single-key write into an operation.
 pub fn operation(request: &Request, data_type: DataType) -> Result<Operation, Refusal> {
     let Json::Object(members) = Json::read(checked(request)?, NESTING_MAX, PARSED_MAX_BYTES)? else {
         return Err(Refusal::BadRequest("the body must be an object with exactly one operation".into()));
@@ -37,7 +39,8 @@ pub fn operation(request: &Request, data_type: DataType) -> Result<Operation, Re
     Operation::parse(data_type, members, false)
 }
 
-/// The operations of a batch, one after the other, so that the JSON of only one is held at a time.
+/// Parses the body of a batch. Operations are parsed one at a time, so that only one JSON tree is
+/// in memory at once.
 pub fn batch(request: &Request) -> Result<Vec<(String, DataType, Operation)>, Refusal> {
     let Some(items) = json::elements(checked(request)?) else {
         return Err(Refusal::BadRequest("the body must be an array of operations".into()));
@@ -52,7 +55,7 @@ pub fn batch(request: &Request) -> Result<Vec<(String, DataType, Operation)>, Re
     items.into_iter().enumerate().map(operation).collect()
 }
 
-/// The keys in the body of a request for several.
+/// Parses the list of keys in the body of `POST /v1/read`.
 pub fn keys(request: &Request) -> Result<Vec<(String, DataType)>, Refusal> {
     let wrong =
         || Refusal::BadRequest(format!("the body must be an array of 1 to {KEYS_MAX} objects with type and key"));
@@ -70,13 +73,13 @@ pub fn keys(request: &Request) -> Result<Vec<(String, DataType)>, Refusal> {
     items.ok_or_else(wrong)?.into_iter().enumerate().map(key).collect()
 }
 
-/// The body, if it is JSON.
+/// Checks the body's size, content type, encoding and JSON syntax, and returns it as raw JSON.
 fn checked(request: &Request) -> Result<&RawValue, Refusal> {
     if request.body.len() > BODY_MAX_BYTES {
         return Err(Refusal::BodyTooLarge);
     }
     header::check_content_type(&request.headers)?;
-    // Of a byte-order mark RFC 8259 says that it may be ignored, and files from Windows often begin with one.
+    // RFC 8259 allows parsers to ignore a byte order mark, and files from Windows often have one.
     let text = match request.body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&request.body) {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err("it is UTF-16; send UTF-8".to_owned()),
         [0x1f, 0x8b, ..] => Err("it is compressed; send it uncompressed".to_owned()),
@@ -89,7 +92,7 @@ fn keyed_operation(item: &RawValue) -> Result<(String, DataType, Operation), Ref
     keyed(Json::read(item, NESTING_MAX - 1, PARSED_MAX_BYTES)?)
 }
 
-/// The definition of a view or trigger, in canonical form.
+/// Returns the body of a view or trigger definition as canonical JSON.
 pub fn definition(request: &Request) -> Result<String, Refusal> {
     let text = Json::read(checked(request)?, NESTING_MAX, PARSED_MAX_BYTES)?.canonical(number::written);
     if text.len() > DEFINITION_MAX_BYTES {
@@ -123,7 +126,7 @@ mod tests {
     fn message_of_bad_json<T: std::fmt::Debug>(result: Result<T, Refusal>) -> String {
         match result {
             Err(Refusal::BadJson(message)) => message,
-            other => panic!("not refused as bad JSON: {other:?}"),
+            other => panic!("expected a BadJson error, got {other:?}"),
         }
     }
 
@@ -189,7 +192,10 @@ mod tests {
         {
             assert!(matches!(set(body), Err(Refusal::BadRequest(_))), "{body}");
         }
-        assert!(matches!(set(r#"{"delete":true}"#), Err(Refusal::BadRequest(_))), "that is what DELETE is for");
+        assert!(
+            matches!(set(r#"{"delete":true}"#), Err(Refusal::BadRequest(_))),
+            "single keys are deleted with DELETE"
+        );
     }
 
     #[test]
@@ -231,7 +237,7 @@ mod tests {
     #[test]
     fn json_nests_at_most_64_deep() {
         let nested = |open: &str, close: &str, depth: usize| {
-            // The operation's own object is the first level.
+            // The enclosing operation object counts as the first nesting level.
             format!(r#"{{"set":{}1{}}}"#, open.repeat(depth - 1), close.repeat(depth - 1))
         };
         for (open, close) in [("[", "]"), (r#"{"a":"#, "}")] {
@@ -255,9 +261,10 @@ mod tests {
         for text in [brackets.clone(), format!(r#"\"{brackets}"#), format!(r#"\\\"{brackets}\\"#)] {
             assert!(set(format!(r#"{{"set":"{text}"}}"#)).is_ok(), "{}", &text[..8]);
         }
-        // The text ends at the second quote, which an even number of backslashes does not escape.
+        // An escaped backslash does not escape the closing quote, so these brackets are outside the
+        // string.
         message_of_bad_json(set(format!(r#"{{"set":["\\",{brackets}"#)));
-        // Side by side is not within each other.
+        // Sibling arrays and objects do not add to the depth.
         assert!(set(format!(r#"{{"set":[{}1]}}"#, "[],{},".repeat(1000))).is_ok());
     }
 
@@ -271,7 +278,7 @@ mod tests {
         let numbers = "0,".repeat(BODY_MAX_BYTES / 2 - 10);
         let numbers = format!(r#"{{"add":[{numbers}0]}}"#);
         assert_eq!(operation(&request(numbers), DataType::GSet), Err(Refusal::PayloadTooLarge));
-        // What a payload can hold is far from that bound.
+        // An operation of about the maximum payload size stays within the memory limit.
         let most: Vec<String> = (0..7000).map(|n| format!(r#"{{"":{n}}}"#)).collect();
         assert!(most.iter().map(String::len).sum::<usize>() > 60_000);
         assert!(operation(&request(format!(r#"{{"add":[{}]}}"#, most.join(","))), DataType::GSet).is_ok());
@@ -286,7 +293,7 @@ mod tests {
         let body = format!("[{}]", (0..80).map(item).collect::<Vec<_>>().join(","));
         assert_eq!(many(&body).map(|operations| operations.len()), Ok(80));
         let together = format!(r#"{{"set":{body}}}"#);
-        assert_eq!(set(together), Err(Refusal::PayloadTooLarge), "together they exceed it");
+        assert_eq!(set(together), Err(Refusal::PayloadTooLarge), "as one operation they exceed the limit");
     }
 
     #[test]
@@ -351,7 +358,7 @@ mod tests {
             assert_eq!(refusal.status_and_code().1, code, "{bad}");
             assert!(refusal.message().starts_with("operation 2: "), "{}", refusal.message());
         }
-        // Broken JSON has a place of its own.
+        // A syntax error is reported by line and column, not by operation index.
         assert!(matches!(many(&format!("[{good},{{]")), Err(Refusal::BadJson(_))));
     }
 
@@ -397,7 +404,7 @@ mod tests {
             prop_assert_eq!(set(body), Ok(Operation::Set(value.to_string())));
         }
 
-        /// Around a value of some depth, exactly as many arrays as there is room for.
+        /// Wraps a value in arrays up to exactly the nesting limit, and then in one more.
         #[test]
         fn nesting_is_counted_from_the_whole_body(value in value()) {
             let wrapped = |times: usize| format!(r#"{{"set":{}{value}{}}}"#, "[".repeat(times), "]".repeat(times));

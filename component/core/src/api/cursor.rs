@@ -1,7 +1,8 @@
-//! The text of a position within a value, as `next` returns it and `after` takes it.
+//! Encodes the cursor for paging through one large value. Responses return it as `next`, and
+//! requests pass it as `after`.
 //!
-//! Its parts stand between hyphens: the type, the hash or nothing, the element's beginning, and the
-//! fields of the path. All but the type are hexadecimal.
+//! A cursor consists of hyphen-separated parts: the data type, the element's hash (or nothing), a
+//! prefix of the element, and the fields of the path. All parts except the type are hexadecimal.
 
 use crate::api::hex;
 use crate::refusal::{Refusal, quoted};
@@ -15,7 +16,7 @@ pub fn to_text(position: &Position) -> String {
     parts.into_iter().chain(fields).collect::<Vec<_>>().join("-")
 }
 
-/// Parses a position within a key of this type.
+/// Parses a cursor and checks that it is valid for a key of `key_type`.
 pub fn from_text(text: &str, key_type: DataType) -> Result<Position, Refusal> {
     let is_within = |position: &Position| match key_type.has_fields() {
         true => (1..=PATH_MAX_FIELDS).contains(&position.path.len()),

@@ -1,5 +1,5 @@
-//! Who may do what: checks the access token of a request against what the request would do. It needs no replica, so a host asks it
-//! before it wakes or starts one.
+//! Authorization: checks that a request's access token permits the requested action. The check
+//! needs no replica, so a host runs it before it wakes or starts one.
 
 use std::rc::Rc;
 
@@ -14,34 +14,35 @@ use crate::time::Timestamp;
 use crate::types::operation::Operation;
 use crate::values::cell::DataType;
 
-/// The latest tokens are not verified again, as many as have so many bytes together: about a thousand.
+/// Capacity of the cache of verified tokens, as total token length in bytes (about 1,000 tokens).
 const CACHED_BYTES: u64 = 256 << 10;
-/// A ticket stands in a URL, which proxies log, so it must expire within so many seconds: ten minutes, and one for clocks that differ.
+/// Maximum remaining lifetime of a ticket (an access token passed in the URL), in seconds. It is
+/// short because proxies log URLs: ten minutes, plus one for clock skew.
 const TICKET_MAX_S: u64 = 660;
 
-/// The check of a cluster's tokens.
+/// Verifies access tokens and authorizes requests for one cluster.
 pub struct Gate {
     cluster: String,
     keys: TokenKeys,
     verified: Recent<[u8; 32], Rc<Claims>>,
 }
 
-/// A request that may go on.
+/// The result of a successful authorization.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Pass {
-    /// Its query without the ticket, and with the scope of its idempotency key.
+    /// The query string to forward, with the ticket removed and the idempotency scope appended.
     pub query: String,
-    /// When its token expires.
+    /// Expiry time of the access token, or `None` if the request needs no token.
     pub until: Option<Timestamp>,
 }
 
 impl Gate {
-    /// For tokens that these keys have signed.
+    /// Creates a gate that accepts tokens signed by one of `keys`.
     pub fn new(cluster: String, keys: TokenKeys) -> Self {
         Self { cluster, keys, verified: Recent::keeping(CACHED_BYTES) }
     }
 
-    /// Lets a request pass, or gives its answer.
+    /// Authorizes a request, or returns the error response to send to the client.
     pub fn check(&mut self, mut request: Request, now: Timestamp) -> Result<Pass, Box<Response>> {
         match self.admit(&mut request, now) {
             Ok(until) => Ok(Pass { query: request.query, until }),
@@ -55,7 +56,7 @@ impl Gate {
 
     fn admit(&mut self, request: &mut Request, now: Timestamp) -> Result<Option<Timestamp>, Refusal> {
         let ticket = take_ticket(&mut request.query);
-        // Browsers send no token with a preflight, and no path does anything for this method.
+        // Browsers send CORS preflights without a token, and `OPTIONS` has no effect on any path.
         if request.method == "OPTIONS" {
             return Ok(None);
         }
@@ -70,7 +71,7 @@ impl Gate {
                 quoted(origin)
             )));
         }
-        // With all rights a large batch need not be parsed twice.
+        // Skip the check for a token with all rights, to avoid parsing a large batch twice.
         if !Right::ALL.into_iter().all(|right| claims.permit(right, "", None)) {
             check_rights(&claims, request)?;
         }
@@ -163,7 +164,7 @@ fn check_rights(claims: &Claims, request: &Request) -> Result<(), Refusal> {
             Ok(())
         }),
         Ok(Kind::OpenApi) => Ok(()),
-        // Paths that the API does not have may be those of the host.
+        // An unknown path may be one of the host's own routes, so it requires the admin right.
         Ok(Kind::Members(_) | Kind::Status | Kind::Snapshot | Kind::Trigger(_) | Kind::Definitions(..))
         | Err(Refusal::NoSuchPath) => as_admin(),
         Err(refusal) => Err(refusal),

@@ -1,4 +1,4 @@
-//! Headers of a request. Names are compared without regard to case.
+//! Parses request headers. Header names are case-insensitive.
 
 use crate::api::observed;
 use crate::api::token::Token;
@@ -10,17 +10,18 @@ use crate::types::once::Once;
 
 type Headers = [(String, String)];
 
-/// The values of all headers with this name, without the white space around them.
+/// Returns the trimmed values of all headers called `name`.
 fn all<'h>(headers: &'h Headers, name: &'h str) -> impl Iterator<Item = &'h str> {
     headers.iter().filter(move |(other, _)| other.eq_ignore_ascii_case(name)).map(|(_, value)| trimmed(value))
 }
 
-/// Without the white space that HTTP permits around values.
+/// Strips the spaces and tabs that HTTP allows around header values.
 fn trimmed(text: &str) -> &str {
     text.trim_matches([' ', '\t'])
 }
 
-/// The token in a header, if the header is there; refused if it is malformed or there twice.
+/// Parses the session token in the header `name`, if present. Fails if the header is malformed or
+/// repeated.
 pub fn token(headers: &Headers, name: &str) -> Result<Option<(Token, Option<Observed>)>, Refusal> {
     let mut values = all(headers, name);
     let Some(text) = values.next() else { return Ok(None) };
@@ -32,29 +33,31 @@ pub fn token(headers: &Headers, name: &str) -> Result<Option<(Token, Option<Obse
     observed::parse(text).map(Some).ok_or_else(unusable)
 }
 
-/// What was read before, if the request says it.
+/// Parses `dayfly-observed`, if present. Fails if its token came from a write rather than a read.
 pub fn observed(headers: &Headers) -> Result<Option<Observed>, Refusal> {
     let of_a_write =
         || Refusal::BadContext("dayfly-observed must be the dayfly-context of a read, not of a write".into());
     token(headers, "dayfly-observed")?.map(|(_, read)| read.ok_or_else(of_a_write)).transpose()
 }
 
-/// The access token (RFC 6750). Where a platform uses `authorization` for itself, it stands in `dayfly-authorization`.
+/// Returns the bearer token (RFC 6750). `dayfly-authorization` takes precedence, for platforms that
+/// reserve `authorization` for their own use.
 pub fn bearer(headers: &Headers) -> Option<&str> {
     let values = all(headers, "dayfly-authorization").chain(all(headers, "authorization"));
     let mut pairs = values.filter_map(|value| value.split_once(' '));
     pairs.find(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| trimmed(token))
 }
 
-/// The origin of the page that a request comes from.
+/// Returns the `Origin` header, which browsers set to the origin of the calling page.
 pub fn origin(headers: &Headers) -> Option<&str> {
     all(headers, "origin").next()
 }
 
-/// The longest idempotency key, in bytes.
+/// Maximum length of an idempotency key, in bytes.
 const ONCE_BYTES_MAX: usize = 255;
 
-/// The idempotency key of a write. It may stand in quotes, as the draft of its standard has it.
+/// Parses a write's `idempotency-key` header and hashes the request. The key may be quoted, as in
+/// the IETF draft.
 pub fn once(request: &Request) -> Result<Option<Once>, Refusal> {
     let is_retry = is_retry(&request.headers)?;
     let mut values = all(&request.headers, "idempotency-key");
@@ -76,33 +79,37 @@ fn is_retry(headers: &Headers) -> Result<bool, Refusal> {
     })
 }
 
-/// Names the claim for rights of a request that its host is to ask again.
+/// Header that identifies a pending request for bounded-counter rights. The host copies it from the
+/// response when it retries the write.
 pub const LEASE: &str = "dayfly-lease";
 
 pub fn claim(headers: &Headers) -> Option<u64> {
     all(headers, LEASE).last()?.parse().ok()
 }
 
-/// The tag of a key that does not exist, so that a client can wait for it to come into being.
+/// The `ETag` of a missing key, which lets a client wait for the key to be created.
 pub const ABSENT: &str = "\"absent\"";
 
-/// Whether an answer with this tag is one that the client has: RFC 9110, section 13.1.2, where tags are compared weakly.
+/// Returns whether `If-None-Match` matches `etag`, using weak comparison (RFC 9110, section
+/// 13.1.2).
 pub fn has_already(headers: &Headers, etag: &str) -> bool {
     let opaque = |tag: &str| trimmed(tag).trim_start_matches("W/").to_owned();
     let mut known = all(headers, "if-none-match").flat_map(|value| value.split(','));
     known.any(|tag| trimmed(tag) == "*" && etag != ABSENT || opaque(tag) == opaque(etag))
 }
 
-/// Whether the answer is for a stream of events, whose clients follow a key through its absence.
+/// Returns whether the client requests server-sent events. Such a stream stays open even while the
+/// key does not exist.
 pub fn accepts_events(headers: &Headers) -> bool {
     all(headers, "accept").any(|value| value.contains("text/event-stream"))
 }
 
-/// What clients say of JSON: `curl -d` calls all that it sends a form, and `navigator.sendBeacon` calls a text plain.
+/// Content types that are treated as JSON. By default `curl -d` labels its body as a form, and
+/// `navigator.sendBeacon` labels a string as plain text.
 const MEDIA_TYPES: [&str; 3] = ["application/json", "application/x-www-form-urlencoded", "text/plain"];
 
-/// Refuses a body that says that it is something other than JSON. Parameters are ignored: RFC 8259 section 11 gives
-/// `charset` no meaning, and what is not UTF-8 is refused as such.
+/// Rejects content types that are not treated as JSON. Parameters are ignored: `charset` has no
+/// meaning for JSON (RFC 8259, section 11), and invalid UTF-8 is rejected separately.
 pub fn check_content_type(headers: &Headers) -> Result<(), Refusal> {
     let media_type = |value: &str| trimmed(value.split(';').next().unwrap_or_default()).to_ascii_lowercase();
     if all(headers, "content-type").all(|value| MEDIA_TYPES.contains(&&*media_type(value))) {
@@ -111,14 +118,15 @@ pub fn check_content_type(headers: &Headers) -> Result<(), Refusal> {
     Err(Refusal::BadContentType)
 }
 
-/// What a client prefers the answer to a write to hold.
+/// The value of the `return` preference in a `Prefer` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Return {
     Minimal,
     Representation,
 }
 
-/// The first preference for what to return: RFC 7240 sections 2 and 4.2. Other preferences are ignored.
+/// Returns the first `return` preference (RFC 7240, sections 2 and 4.2). Other preferences are
+/// ignored.
 pub fn preferred_return(headers: &Headers) -> Option<Return> {
     let preferences = all(headers, "prefer").flat_map(|value| value.split(','));
     let pairs = preferences.filter_map(|preference| preference.split(';').next()?.split_once('='));

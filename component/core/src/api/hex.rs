@@ -1,13 +1,16 @@
-//! Bytes as lower-case hexadecimal text, which needs no escape in a header or in a query.
+//! Lowercase hexadecimal encoding, used for tokens and cursors because it needs no escaping in
+//! headers or query strings.
 
-/// Two digits a byte. Every answer to a write has some, so no formatter is asked.
+/// Encodes each byte as two digits. Avoids `format!`, since this runs for the response to every
+/// write.
 pub fn encode(bytes: &[u8]) -> String {
     let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
     let pairs: Vec<_> = bytes.iter().map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect();
     String::from_utf8(pairs.into_flattened()).expect("digits are ASCII")
 }
 
-/// The bytes of a text that [`encode`] could have made; no others, so that there is one text of each value.
+/// Decodes the output of [`encode`]. Uppercase digits are rejected, so that each value has exactly
+/// one encoding.
 pub fn decode(text: &str) -> Option<Vec<u8>> {
     let digit = |byte: u8| match byte {
         b'0'..=b'9' => Some(byte - b'0'),

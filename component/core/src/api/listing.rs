@@ -1,4 +1,4 @@
-//! Answers about many keys.
+//! Builds responses that cover many keys: key listings, value listings and multi-key reads.
 
 use std::fmt::Write as _;
 
@@ -11,7 +11,8 @@ use crate::store::Store;
 use crate::types::{self, map, paging};
 use crate::values::cell::{Cell, DataType};
 
-/// The first cells of all keys from a cell on whose names have this prefix. It takes no time for the other leaves of maps.
+/// Returns the first visible cell of each key that starts with `prefix`, beginning at `first`.
+/// Seeks past a map's remaining cells instead of visiting them.
 fn keys<'s>(store: &'s Store, first: &Cell, prefix: &'s str) -> impl Iterator<Item = &'s Cell> + 's {
     let mut cells = store.cells_from(first);
     let mut last: Option<&Cell> = None;
@@ -37,7 +38,8 @@ fn cursor(cell: &Cell) -> KeyCursor {
 }
 
 impl Answer {
-    /// A page of the keys. It takes time in proportion to the page, not to the database or to the size of a map.
+    /// Builds one page of the key listing. The cost is proportional to the page size, not to the
+    /// size of the database or of any map.
     pub fn keys(store: &Store, page: &KeysPage) -> Self {
         #[derive(Serialize)]
         struct Key<'s> {
@@ -58,7 +60,8 @@ impl Answer {
         Self::of(200, &Body { keys, next })
     }
 
-    /// A page of keys with their values.
+    /// Builds the response to `GET /v1/data`: a page of keys with their values, a count or a
+    /// ranking.
     pub fn values(store: &Store, page: &ValuesPage) -> Self {
         let ValuesPage { keys: KeysPage { prefix, limit, .. }, data_type, .. } = page;
         let is_asked_for = |cell: &&Cell| data_type.is_none_or(|data_type| cell.key_type == data_type);
@@ -86,7 +89,7 @@ impl Answer {
         Self::list(items.into_iter(), None)
     }
 
-    /// These keys with their values. Those that do not exist have none.
+    /// Builds the response to a multi-key read. A missing key is listed without a value.
     pub fn each(store: &Store, keys: &[(String, DataType)]) -> Result<Self, Refusal> {
         let mut bytes = 0;
         let items = keys.iter().map(|(name, data_type)| {
@@ -106,20 +109,21 @@ impl Answer {
         }
         body.push(']');
         if let Some(next) = next {
-            write!(body, ",\"next\":\"{next}\"").expect("a String takes all");
+            write!(body, ",\"next\":\"{next}\"").expect("writing to a String cannot fail");
         }
         body.push('}');
         Self::json(200, body.into_bytes())
     }
 }
 
-/// A key with its value, if it has one. `None` if the value is too large.
+/// Renders a key and its value, if any, as JSON. Returns `None` if the value is too large.
 fn read(store: &Store, name: &str, data_type: DataType) -> Option<String> {
     let page = paging::read_first(store, name, data_type, ANSWER_MAX_BYTES);
     page.next.is_none().then(|| item(name, data_type, page.json.as_deref(), types::end(store, name, data_type)))
 }
 
-/// A key in a listing, which a value that is too large must not interrupt.
+/// Renders a key for a listing. An oversized value is replaced by `"too_large":true`, so that it
+/// does not fail the whole page.
 fn listed(store: &Store, key: &Cell) -> String {
     read(store, &key.name, key.key_type).unwrap_or_else(|| {
         let mut item = item(&key.name, key.key_type, None, None);
@@ -205,7 +209,7 @@ mod tests {
         };
         assert_eq!(names("type=gcounter"), ["p/anna", "q"]);
         assert_eq!(names("top=2"), ["q", "p/cleo"]);
-        assert_eq!(names("prefix=p/&top=10"), ["p/cleo", "p/anna", "p/ben"], "what is no number has no rank");
+        assert_eq!(names("prefix=p/&top=10"), ["p/cleo", "p/anna", "p/ben"], "non-numeric values are not ranked");
     }
 
     #[test]
@@ -228,6 +232,9 @@ mod tests {
         assert!(Answer::each(&store, &keys[..60]).is_ok());
         let page = answer(&store, "limit=1000");
         let listed = page["values"].as_array().map(Vec::len);
-        assert!(listed > Some(60) && listed < Some(100) && page["next"].is_string(), "a page ends earlier: {listed:?}");
+        assert!(
+            listed > Some(60) && listed < Some(100) && page["next"].is_string(),
+            "size limit ends the page: {listed:?}"
+        );
     }
 }

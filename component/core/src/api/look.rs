@@ -1,4 +1,4 @@
-//! How much of a key a read asks for.
+//! Parses the query parameters of a single-key read: `until`, `fields`, `top` and `after`.
 
 use crate::api::{cursor, page, query};
 use crate::refusal::Refusal;
@@ -7,32 +7,32 @@ use crate::types::paging::Position;
 use crate::values::cell::DataType;
 use crate::values::json::{self, Json};
 
-/// What a read of one key asks for.
+/// The options of a single-key read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Look {
-    /// It is answered only once the value has reached this.
+    /// A threshold that the value must reach before the replica responds.
     pub until: Option<Bound>,
     pub part: Part,
     pub extent: Extent,
-    /// A key that does not exist has the value of one without entries.
+    /// Whether to return the type's empty value instead of 404 if the key does not exist.
     pub or_empty: bool,
 }
 
-/// Which part of a value is asked for.
+/// Selects the part of a value to return.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Part {
     #[default]
     All,
-    /// Of a map, these fields.
+    /// Only the named fields of a map.
     Fields(Vec<String>),
-    /// Of a map, so many fields with the greatest numbers.
+    /// The given number of map fields with the highest numeric values.
     Top(usize),
 }
 
-/// Whether a read is paged.
+/// Selects between reading a value in full and reading one page of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Extent {
-    /// All of the value, or an error if it is too large.
+    /// The entire value. The read fails if the value exceeds the response size limit.
     #[default]
     Whole,
     FirstPage,
@@ -66,7 +66,8 @@ impl Look {
     }
 }
 
-/// Names between commas; as a JSON array where one of them has a comma.
+/// Parses the `fields` parameter: comma-separated names, or a JSON array if a name contains a
+/// comma.
 fn names(text: &str) -> Result<Vec<String>, Refusal> {
     let mut names: Vec<String> = match text.starts_with('[') {
         false => text.split(',').map(str::to_owned).collect(),
@@ -76,10 +77,10 @@ fn names(text: &str) -> Result<Vec<String>, Refusal> {
                 let names: Option<Vec<String>> = values.into_iter().map(name).collect();
                 names.ok_or_else(|| Refusal::BadRequest("`fields` must be an array of field names".into()))?
             }
-            _ => unreachable!("it begins as an array"),
+            _ => unreachable!("JSON that starts with `[` is an array"),
         },
     };
-    // Each is looked up once, and they are read in order.
+    // Fields are read in sorted order, and each should be looked up only once.
     names.sort_unstable();
     names.dedup();
     Ok(names)

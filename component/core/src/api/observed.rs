@@ -1,7 +1,9 @@
-//! The `dayfly-context` of a read. Sent back as `dayfly-observed`, it limits a removal to what was read.
+//! Encodes the `dayfly-context` token of a read. When a client sends it back as `dayfly-observed`,
+//! a removal affects only the writes that the read observed.
 //!
-//! It has three parts: the token that the request brought, so that a client may carry along the context of every answer; the writers of
-//! what was read; and their totals in counters.
+//! The token has three parts: the session token from the request (so that a client can always keep
+//! just the latest token), the writers of the entries that were read, and those writers' counter
+//! totals.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +15,14 @@ use crate::structures::codec::{Reader, Writer};
 use crate::values::cell::DataType;
 use crate::values::payload::total;
 
-/// The longest token. By default nginx refuses answers with more than 4 KiB of headers.
+/// Maximum token length. By default, nginx rejects responses with more than 4 KiB of headers.
 const CHARS_MAX: usize = 3_000;
-/// No more writers, and no more totals, can fit.
+/// Upper bounds on the number of writers and of counter totals that fit in `CHARS_MAX`.
 const WRITERS_MAX: usize = CHARS_MAX / 34;
 const TOTALS_MAX: usize = CHARS_MAX / 14;
 const SEPARATOR: char = '-';
 
-/// The token of keys as they are now. `None`: it would be too long.
+/// Returns the token for the current state of `keys`, or `None` if it would be too long.
 pub fn token<'k>(
     store: &Store,
     brought: &Token,
@@ -37,7 +39,7 @@ pub fn token<'k>(
         let sums = if cell.leaf.is_counter() { store.sums_in_force(cell) } else { Vec::new() };
         for entry in store.entries(found) {
             let dot = store.dot(entry);
-            // A token covers all earlier dots of its writers, so it ends before the first gap.
+            // A token covers all earlier dots of a writer, so dots after a gap must be left out.
             if !observed.covers(dot) && store.has_seen_up_to(dot.writer, dot.seq) {
                 observed.writers.insert(dot.writer, dot.seq);
             }
@@ -56,7 +58,8 @@ pub fn token<'k>(
     Some(text(brought, &observed)).filter(|text| text.len() <= CHARS_MAX)
 }
 
-/// Spares each read of a popular counter a token that would be thrown away. A writer's entries are adjacent.
+/// Returns whether a counter has more writers than fit in a token, which avoids building a token
+/// only to discard it. Relies on each writer's entries being adjacent.
 fn has_too_many_writers(store: &Store, counter: CellRef) -> bool {
     let mut previous = None;
     let writers = store.entries(counter).map(|entry| store.dot(entry).writer);
@@ -74,7 +77,8 @@ fn text(brought: &Token, Observed { writers, totals }: &Observed) -> String {
     format!("{}{SEPARATOR}{}{SEPARATOR}{}", brought.to_text(), encode(writers), hex::encode(&bytes.into_bytes()))
 }
 
-/// Reads the `dayfly-context` of any answer: the writes that it names and, if it is that of a read, what was read.
+/// Parses a `dayfly-context` token into its session token and, if it came from a read, the observed
+/// writes.
 pub fn parse(text: &str) -> Option<(Token, Option<Observed>)> {
     let Some((brought, read)) = text.split_once(SEPARATOR) else { return Some((Token::from_text(text)?, None)) };
     let (writers, bytes) = read.split_once(SEPARATOR).filter(|_| text.len() <= CHARS_MAX)?;
@@ -114,7 +118,7 @@ mod tests {
             phone.take(&laptop);
             phone.run_observing(SET, removal, Some(&read)).unwrap();
             assert_eq!(Site::agree(&mut phone, &mut laptop, SET).as_deref(), Some(left), "{removal}");
-            assert_eq!(phone.store.entry_count(), 2, "what is left still ends");
+            assert_eq!(phone.store.entry_count(), 2, "the remaining element keeps its TTL");
         }
     }
 
@@ -163,7 +167,8 @@ mod tests {
         let (mut writer, mut all) = (Site::new(1), Site::new(0));
         for number in 0..4 * WRITERS_MAX {
             let dots = writer.run(counter, r#"{"increment":1}"#).unwrap();
-            // The lost increment would have removed the one before it.
+            // Drop every second delta. Each would have removed the previous total, so stale totals
+            // pile up.
             if number % 2 == 0 {
                 all.store.join(&writer.store.extract(&dots));
             }
@@ -197,7 +202,8 @@ mod tests {
     }
 
     proptest! {
-        /// The model keeps each increment apart. Writers never react to a deletion, as if they were dead.
+        /// Compares the counter with a model that stores every increment separately. Writers never
+        /// react to a deletion, as if they were dead.
         #[test]
         fn a_counter_is_the_sum_of_the_increments_that_no_deletion_had_read(
             can_fall: bool,

@@ -1,5 +1,5 @@
-//! The OpenAPI 3.1 document. Its paths come from the table of routes, the schemas of operations from the table that their parser uses,
-//! and the rest from `components.json`.
+//! Generates the OpenAPI 3.1 document. Paths come from the route table, operation schemas from the
+//! operation parser's table, and everything else from `components.json`.
 
 use serde_json::{Value, json};
 
@@ -8,13 +8,14 @@ use super::routes::{KEY_PATH, ROUTES, Route};
 use crate::types::operation::operations_of;
 use crate::values::cell::DataType;
 
-/// The document, as JSON.
+/// Returns the OpenAPI document as JSON.
 pub fn document() -> Vec<u8> {
-    let mut components: Value = serde_json::from_str(include_str!("components.json")).expect("it is JSON");
+    let mut components: Value =
+        serde_json::from_str(include_str!("components.json")).expect("components.json is valid");
     add_types(&mut components["schemas"]);
     let mut paths = json!({});
     for route in &ROUTES {
-        // A path for each type, so that generated clients have typed values.
+        // Emit one path per data type, so that generated clients have typed values.
         let types = if route.path == KEY_PATH { &DataType::ALL.map(Some)[..] } else { &[None] };
         for data_type in types {
             let described = describe(route, *data_type, &components["parameters"]);
@@ -24,7 +25,8 @@ pub fn document() -> Vec<u8> {
     let mut document = json!({
         "openapi": "3.1.0",
         "info": {"title": "Dayfly", "version": env!("CARGO_PKG_VERSION"), "summary": "A fully replicated CRDT database"},
-        // Whether a token is needed is a setting.
+        // The empty requirement makes authentication optional, since it depends on the
+        // configuration.
         "security": [{}, {"token": []}, {"ticket": []}],
     });
     (document["paths"], document["components"]) = (paths, components);
@@ -73,7 +75,7 @@ fn describe(route: &Route, data_type: Option<DataType>, parameters: &Value) -> V
     described
 }
 
-/// `None`: keys of this type do not take it.
+/// Returns the OpenAPI description of a parameter, or `None` if it does not apply to `data_type`.
 fn parameter(name: &str, route: &Route, data_type: Option<DataType>, all: &Value) -> Option<Value> {
     match (name, data_type) {
         ("until", Some(data_type)) => {
@@ -90,7 +92,7 @@ fn parameter(name: &str, route: &Route, data_type: Option<DataType>, all: &Value
     }
 }
 
-/// The schemas of a type's value, and of what `until` takes.
+/// Returns the schema names for a type's value and, if supported, its `until` parameter.
 fn value_and_bound(data_type: DataType) -> (&'static str, Option<&'static str>) {
     match data_type {
         DataType::GCounter | DataType::PnCounter | DataType::BCounter | DataType::LexCounter => {
@@ -135,14 +137,14 @@ fn add_types(schemas: &mut Value) {
     schemas["Batch"]["maxItems"] = BATCH_MAX_OPERATIONS.into();
 }
 
-/// A schema for each operation of a type, with these members beside it.
+/// Returns one schema per operation of `data_type`, each with the extra members in `extra`.
 fn operations(data_type: DataType, beside: &[(&str, Value)]) -> Vec<Value> {
     let each = operations_of(data_type).iter().map(|(name, argument)| {
         let mut operation = object(&[beside, &[(name, schema(&format!("{argument:?}")))]].concat());
         if *name != "unlock" && (*name != "remove" || data_type.keeps_removals()) {
             operation["properties"]["expires_in"] = schema("ExpiresIn");
             operation["properties"]["expires_at"] = schema("ExpiresAt");
-            // One of the two at most.
+            // Allow `expires_in` or `expires_at`, but not both.
             operation["maxProperties"] = (beside.len() + 2).into();
         }
         operation
@@ -150,7 +152,7 @@ fn operations(data_type: DataType, beside: &[(&str, Value)]) -> Vec<Value> {
     each.collect()
 }
 
-/// An object with exactly these members.
+/// Returns the schema of an object that requires `members` and allows no others.
 fn object(members: &[(&str, Value)]) -> Value {
     let mut object = json!({"type": "object", "additionalProperties": false});
     object["required"] = members.iter().map(|(name, _)| *name).collect();

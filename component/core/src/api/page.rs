@@ -1,4 +1,5 @@
-//! Pages: which part of a list a request asks for.
+//! Parses the pagination parameters of the list endpoints, and encodes the cursor of the key
+//! listing.
 
 use std::ops::RangeInclusive;
 
@@ -8,33 +9,33 @@ use crate::refusal::{Refusal, quoted};
 use crate::types::operation::{check_name, type_of_name};
 use crate::values::cell::{Cell, DataType};
 
-/// How many of the greatest a request may ask for.
+/// Valid range of the `top` parameter.
 pub const TOP: RangeInclusive<usize> = 1..=1000;
 
-/// A page of `GET /v1/keys`.
+/// The query parameters of `GET /v1/keys`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeysPage {
-    /// What the names begin with; may be empty.
+    /// Only keys that start with this prefix are listed. May be empty.
     pub prefix: String,
-    /// The key before the first one asked for. It need not exist (any more).
+    /// The page starts after this key, which does not have to exist.
     pub after: Option<KeyCursor>,
-    /// At most how many keys: 1 to 1,000.
+    /// Maximum number of keys on the page, from 1 to 1,000.
     pub limit: usize,
 }
 
-/// A page of `GET /v1/members`.
+/// The query parameters of `GET /v1/members`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembersPage {
-    /// The name before the first one asked for. Its member need not exist (any more).
+    /// The page starts after this member name, which does not have to exist.
     pub after: Option<String>,
-    /// At most how many members: 1 to 10,000.
+    /// Maximum number of members on the page, from 1 to 10,000.
     pub limit: usize,
 }
 
 impl KeysPage {
     pub const QUERY: [&str; 3] = ["prefix", "after", "limit"];
 
-    /// Parses a query; an empty `prefix` or `after` is as good as none.
+    /// Parses a query string. An empty `prefix` or `after` is treated as absent.
     pub fn parse(query: &str) -> Result<Self, Refusal> {
         let [prefix, after, limit] = query::parameters(query, Self::QUERY)?;
         Self::of(prefix, after, limit)
@@ -49,7 +50,7 @@ impl KeysPage {
         })
     }
 
-    /// The lower end of the cells to look at.
+    /// Returns the cell at which the scan for this page starts.
     pub fn first_cell(&self) -> Cell {
         let first = Cell::of_key(&self.prefix, DataType::ALL[0]);
         match &self.after {
@@ -59,22 +60,22 @@ impl KeysPage {
     }
 }
 
-/// What `GET /v1/data` asks for: keys with their values.
+/// The query parameters of `GET /v1/data`, which lists keys with their values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValuesPage {
     pub keys: KeysPage,
-    /// Keys of this type alone.
+    /// If set, only keys of this type are listed.
     pub data_type: Option<DataType>,
-    /// So many keys with the greatest numbers, in place of a page.
+    /// If set, returns this many keys with the highest numeric values instead of a page.
     pub top: Option<usize>,
-    /// Only how many keys there are.
+    /// Whether to return only the number of matching keys.
     pub counts: bool,
 }
 
 impl ValuesPage {
     pub const QUERY: [&str; 6] = ["prefix", "after", "limit", "type", "top", "count"];
 
-    /// Parses a query.
+    /// Parses a query string. `count`, `top` and pagination are mutually exclusive.
     pub fn parse(query: &str) -> Result<Self, Refusal> {
         let [prefix, after, limit, data_type, top, count] = query::parameters(query, Self::QUERY)?;
         let counts = match count.as_deref() {
@@ -96,10 +97,10 @@ impl ValuesPage {
     }
 }
 
-/// A page of the views or of the triggers.
+/// The query parameters of `GET /v1/views` and `GET /v1/triggers`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamesPage {
-    /// Empty: from the first on.
+    /// The page starts after this name. Empty for the first page.
     pub after: String,
     pub limit: usize,
 }
@@ -116,7 +117,7 @@ impl NamesPage {
 impl MembersPage {
     pub const QUERY: [&str; 2] = ["after", "limit"];
 
-    /// Parses a query; an empty `after` is as good as none.
+    /// Parses a query string. An empty `after` is treated as absent.
     pub fn parse(query: &str) -> Result<Self, Refusal> {
         let [after, limit] = query::parameters(query, Self::QUERY)?;
         let after = after.filter(|text| !text.is_empty());
@@ -130,7 +131,8 @@ impl MembersPage {
     }
 }
 
-/// The number in a parameter of this name; `absent`, if it is not there.
+/// Parses the integer parameter `name` and checks it against `bounds`. Returns `default` if the
+/// parameter is missing.
 pub fn number_of(
     name: &str,
     text: Option<String>,
@@ -138,7 +140,7 @@ pub fn number_of(
     absent: usize,
 ) -> Result<usize, Refusal> {
     let Some(text) = text else { return Ok(absent) };
-    // `parse` alone would take a sign.
+    // Check the digits explicitly, because `str::parse` accepts a leading `+`.
     let number = text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
     number.filter(|number| bounds.contains(number)).ok_or_else(|| {
         let (low, high) = (bounds.start(), bounds.end());
@@ -146,10 +148,10 @@ pub fn number_of(
     })
 }
 
-/// A place in the list of keys. It stays right whatever is written or deleted meanwhile.
+/// A position in the key listing. It stays valid when keys are written or deleted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyCursor {
-    /// A key's name: 1 to 1,024 bytes.
+    /// Name of the last key returned, 1 to 1,024 bytes long.
     pub name: String,
     pub data_type: DataType,
 }
@@ -157,7 +159,7 @@ pub struct KeyCursor {
 const VERSION: u8 = 1;
 
 impl KeyCursor {
-    /// The text that clients carry: opaque, of `0-9` and `a-f`.
+    /// Encodes the cursor as an opaque lowercase hexadecimal string.
     pub fn to_text(&self) -> String {
         hex::encode(&[&[VERSION, self.data_type as u8], self.name.as_bytes()].concat())
     }
@@ -173,11 +175,13 @@ impl KeyCursor {
         Ok(Self { name: name.to_owned(), data_type })
     }
 
-    /// The lower end of the cells of all later keys. It leaps over the leaves of a map, however many.
+    /// Returns a lower bound for the cells of all later keys. Seeking to it skips all fields of a
+    /// map in one step.
     pub fn next_cell(&self) -> Cell {
         match DataType::ALL.into_iter().find(|data_type| *data_type > self.data_type) {
             Some(next) => Cell::of_key(&self.name, next),
-            // No type comes after, and no name comes between a name and the same with a zero byte behind it.
+            // This is the last type, so move to the smallest greater name: this name plus a zero
+            // byte.
             None => Cell::of_key(&format!("{}\0", self.name), DataType::ALL[0]),
         }
     }
@@ -227,7 +231,8 @@ mod tests {
             "x".into(),
             "0".into(),
             "01".into(),
-            // No name; no such type; another version; no UTF-8; upper case; a name that is too long.
+            // In order: empty name, two unknown types, wrong version, invalid UTF-8, uppercase
+            // digit, name too long.
             "0104".into(),
             "010061".into(),
             "010e61".into(),
@@ -282,7 +287,8 @@ mod tests {
             }
         }
 
-        /// Behind all cells of its own key, not behind any cell of a later one.
+        /// `next_cell` sorts after every cell of the cursor's key, and at or before every cell of
+        /// later keys.
         #[test]
         fn the_next_cell_parts_a_key_from_the_later_ones(
             here in ("[\0ab]{1,3}", 1..=13_u8),

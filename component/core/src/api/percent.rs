@@ -1,13 +1,15 @@
-//! Percent-encoding, RFC 3986 section 2.1. Decoding is strict about what is escaped and takes all else as it stands.
+//! Percent-decoding (RFC 3986, section 2.1). Malformed escapes are rejected, and unescaped
+//! characters pass through unchanged.
 
 use std::fmt;
 
-/// Why a text could not be decoded. The display continues a sentence that begins with what was decoded.
+/// A percent-decoding error. Its `Display` text has no subject, so callers prefix one such as "the
+/// key".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// A `%` that two hexadecimal digits do not follow.
+    /// A `%` is not followed by two hexadecimal digits.
     Escape,
-    /// The bytes are no UTF-8.
+    /// The decoded bytes are not valid UTF-8.
     NotUtf8,
 }
 
@@ -22,7 +24,7 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Decodes a segment of a path. `+` is a plus.
+/// Decodes a path segment. `+` is a literal plus sign.
 pub fn decode(text: &str) -> Result<String, Fault> {
     if !text.as_bytes().contains(&b'%') {
         return Ok(text.to_owned());
@@ -44,14 +46,14 @@ pub fn decode(text: &str) -> Result<String, Fault> {
     String::from_utf8(bytes).map_err(|_| Fault::NotUtf8)
 }
 
-/// Decodes a name or a value of a query. `+` is a space, as form encoding has it: what builds queries in browsers,
-/// Python, Go and Java writes a space so, and all of them write a plus as `%2B`.
+/// Decodes a query parameter's name or value. `+` is a space, as in form encoding: browsers,
+/// Python, Go and Java all encode a space as `+` and a plus sign as `%2B`.
 pub fn decode_query(text: &str) -> Result<String, Fault> {
     decode(&text.replace('+', " "))
 }
 
 fn digit(byte: &u8) -> Option<u8> {
-    // The cast holds: a hexadecimal digit is less than 16.
+    // The cast is lossless, since a hexadecimal digit is less than 16.
     char::from(*byte).to_digit(16).map(|digit| digit as u8)
 }
 
@@ -61,7 +63,7 @@ pub mod tests {
 
     use super::*;
 
-    /// Escapes all but what RFC 3986 calls unreserved.
+    /// Percent-encodes every byte outside RFC 3986's unreserved set.
     pub fn encode(text: &str) -> String {
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
         let escape = |byte: u8| if plain(byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
@@ -96,7 +98,8 @@ pub mod tests {
 
     #[test]
     fn what_is_not_utf8_is_refused() {
-        // A byte that never occurs, a character cut short, a surrogate, and a slash in two bytes.
+        // An invalid byte, truncated sequences, a surrogate, an overlong slash, and a code point
+        // above U+10FFFF.
         for text in ["%FF", "%C3", "%C3x", "%ED%A0%80", "%C0%AF", "%F4%90%80%80"] {
             assert_eq!(decode(text), Err(Fault::NotUtf8), "{text}");
         }

@@ -1,10 +1,11 @@
-//! Parameters of a query.
+//! Parses URL query strings against a fixed list of parameter names.
 
 use crate::api::percent;
 use crate::refusal::{Refusal, quoted};
 
-/// The values of the parameters with these names, where they stand in the query. Others, repeated ones and those
-/// without `=` are refused: a parameter that was silently ignored would make the answer another than was asked for.
+/// Returns the decoded value of each parameter in `known`, or `None` for those that are absent.
+/// Unknown, repeated and valueless parameters are rejected, because ignoring one would silently
+/// change the meaning of the request.
 pub fn parameters<const N: usize>(query: &str, known: [&str; N]) -> Result<[Option<String>; N], Refusal> {
     let mut values = [const { None }; N];
     if query.is_empty() {
@@ -40,7 +41,7 @@ mod tests {
     fn refused(query: &str) -> String {
         match parameters(query, ["prefix", "limit"]) {
             Err(Refusal::BadRequest(message)) => message,
-            other => panic!("{query:?} gives {other:?}"),
+            other => panic!("{query:?} returned {other:?}"),
         }
     }
 

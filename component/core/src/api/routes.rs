@@ -1,4 +1,4 @@
-//! The table of routes. Requests are dispatched by it, and the OpenAPI document is made from it.
+//! The route table, which is used both to dispatch requests and to generate the OpenAPI document.
 
 use super::header::{self, Return};
 use super::{KeysPage, Kind, Look, MembersPage, NamesPage, UsageQuery, ValuesPage, WriteAnswer, body, key, query};
@@ -10,16 +10,17 @@ use crate::values::catalog::Catalog;
 use crate::values::cell::DataType;
 use crate::views::query::Query;
 
-/// Stands for all paths of keys.
+/// Path template shared by all single-key routes.
 pub const KEY_PATH: &str = "/v1/data/{type}/{key}";
 
 const VIEW_PATH: &str = "/v1/views/{name}";
 const TRIGGER_PATH: &str = "/v1/triggers/{name}";
 
-/// The segments of a path as they were sent: type and name. Empty where it has none.
+/// The undecoded type and name segments of a path. Each is empty if the path does not have it.
 type Key<'r> = (&'r str, &'r str);
 
-/// A method on a path. Parameters and schemas are named as in `components.json`; `{type}` stands for the type of the key.
+/// An HTTP method and path template. Parameter and schema names refer to `components.json`, and
+/// `{type}` is replaced by the key's data type.
 pub struct Route {
     pub method: &'static str,
     pub path: &'static str,
@@ -28,7 +29,7 @@ pub struct Route {
     pub query: &'static [&'static str],
     pub headers: &'static [&'static str],
     pub body: Option<&'static str>,
-    /// `None`: 204.
+    /// Schema name of the response body, or `None` if the route returns 204.
     pub answer: Option<&'static str>,
     pub can_be_watched: bool,
     parse: fn(&Request, Key<'_>) -> Result<Kind, Refusal>,
@@ -38,7 +39,7 @@ const OF_READS: &[&str] = &["dayfly-after", "if-none-match", "prefer"];
 const OF_WRITES: &[&str] =
     &["dayfly-after", "dayfly-context", "dayfly-observed", "idempotency-key", "dayfly-retry", "prefer"];
 
-/// What most routes have in common with this one, they take from it.
+/// The status route, which also supplies the default field values for the other routes.
 const STATUS: Route = Route {
     method: "GET",
     path: "/v1/status",
@@ -219,13 +220,14 @@ pub static ROUTES: [Route; 20] = [
     },
 ];
 
-/// Finds the route of a request, and has it check all but the tokens.
+/// Finds the route for a request and runs its parser, which validates everything except the session
+/// tokens.
 pub fn dispatch(request: &Request) -> Result<Kind, Refusal> {
     let (path, key) = pattern(&request.path);
     if key.1.contains('/') {
         return Err(Refusal::SlashInKey);
     }
-    // A `HEAD` asks what a `GET` asks; its answer leaves the body out.
+    // `HEAD` is routed as `GET`. The response body is dropped later.
     let method = if request.is_head() { "GET" } else { &request.method };
     let Some(route) = ROUTES.iter().find(|route| route.method == method && route.path == path) else {
         let methods = ROUTES.iter().filter(|route| route.path == path).map(|route| route.method);
@@ -241,7 +243,7 @@ pub fn dispatch(request: &Request) -> Result<Kind, Refusal> {
     (route.parse)(request, key)
 }
 
-/// A path as the table has it, and its segments.
+/// Returns the route template that matches `path`, and the path's variable segments.
 fn pattern(path: &str) -> (&str, Key<'_>) {
     let named = |pattern: &'static str| Some((pattern, ("", path.strip_prefix(pattern.strip_suffix("{name}")?)?)));
     let of_key = path.strip_prefix("/v1/data/").and_then(|rest| rest.split_once('/')).map(|key| (KEY_PATH, key));
@@ -249,7 +251,8 @@ fn pattern(path: &str) -> (&str, Key<'_>) {
 }
 
 fn read(request: &Request, (type_name, segment): Key<'_>) -> Result<Kind, Refusal> {
-    // An unknown parameter is told before an unknown type, but what it may be depends on that.
+    // Check parameter names first, since an unknown parameter is reported before an unknown type.
+    // The values can be parsed only once the type is known.
     query::parameters(&request.query, Look::QUERY)?;
     let (name, data_type) = key::named(type_name, segment)?;
     let look = Look { or_empty: header::accepts_events(&request.headers), ..Look::parse(&request.query, data_type)? };

@@ -1,7 +1,8 @@
-//! The scope of an idempotency key, on its way from the gate to the replica.
+//! Passes the scope of an idempotency key (a hash of the access token's subject) from the
+//! authorization gate to the replica.
 //!
-//! Only the gate sees the access token. Hosts pass on the query that it returns, so the scope
-//! travels as a last parameter, which the gate also removes from what a client has sent.
+//! Only the gate sees the access token. Hosts forward the query string that it returns, so the
+//! scope is appended as the last parameter. The gate first removes any scope that the client sent.
 
 use dayfly_crypto::{Claims, fingerprint};
 
@@ -9,10 +10,12 @@ use super::{header, hex};
 use crate::http::Request;
 
 const PARAMETER: &str = "dayfly-scope=";
-/// The bytes of the subject's hash that are kept. Nobody can find a second subject with the same.
+/// Length of the truncated subject hash. 128 bits make it infeasible to find another subject with
+/// the same hash.
 const HASH_BYTES: usize = 16;
 
-/// Sets the scope of a request that has an idempotency key to the subject of its token.
+/// Removes any client-supplied scope and, if the request has an idempotency key, appends the scope
+/// of the token's subject.
 pub fn attach(request: &mut Request, claims: &Claims) {
     while let (query, Some(_)) = split(&request.query) {
         request.query.truncate(query.len());
@@ -24,7 +27,7 @@ pub fn attach(request: &mut Request, claims: &Claims) {
     }
 }
 
-/// Splits a query into that of the client and the scope.
+/// Splits a query string into the client's parameters and the trailing scope, if any.
 pub fn split(query: &str) -> (&str, Option<&str>) {
     let (rest, last) = query.rsplit_once('&').unwrap_or(("", query));
     match last.strip_prefix(PARAMETER).filter(|scope| scope.len() == 2 * HASH_BYTES) {

@@ -1,4 +1,5 @@
-//! Tokens: what a client has written, to be carried to whichever replica answers it next.
+//! Session tokens. A token records a client's writes, so that any replica can provide
+//! read-your-writes consistency.
 
 use std::collections::BTreeMap;
 
@@ -7,44 +8,46 @@ use crate::ids::dot::{Seq, WriterId};
 use crate::refusal::Refusal;
 use crate::structures::codec::{Reader, Writer};
 
-/// The most writers that a token holds, so that it fits a header.
+/// Maximum number of writers in a session token, so that it fits in an HTTP header.
 pub const TOKEN_MAX_WRITERS: usize = 16;
 
-/// The first byte of a token.
+/// Format version, encoded as the first byte of a token.
 const VERSION: u8 = 1;
-/// The most bytes that a writer takes: its id and the longest number.
+/// Maximum encoded size of one writer: a 16-byte id and a varint of up to 9 bytes.
 const WRITER_BYTES: usize = 16 + 9;
 
-/// Of each writer the greatest sequence number that was written.
+/// A session token: the highest sequence number of the client's writes, per writer.
 ///
-/// Invariant: at most [`TOKEN_MAX_WRITERS`] writers, and no sequence number is 0.
+/// Invariant: there are at most [`TOKEN_MAX_WRITERS`] writers, and no sequence number is 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Token {
     writers: BTreeMap<WriterId, Seq>,
 }
 
 impl Token {
-    /// The token of a text that [`Token::to_text`] made; `None` for any other text.
+    /// Parses the output of [`Token::to_text`]. Returns `None` for any other string.
     pub fn from_text(text: &str) -> Option<Self> {
         decode(text, TOKEN_MAX_WRITERS).map(|writers| Self { writers })
     }
 
-    /// The text that clients carry: opaque, of `0-9` and `a-f`, at most 802 characters. Equal tokens have equal texts.
+    /// Encodes the token as an opaque hexadecimal string of at most 802 characters. Equal tokens
+    /// have equal encodings.
     pub fn to_text(&self) -> String {
         encode(&self.writers)
     }
 
-    /// Whether nothing was written.
+    /// Returns whether the token covers no writes.
     pub fn is_empty(&self) -> bool {
         self.writers.is_empty()
     }
 
-    /// The writers with their greatest sequence numbers, ascending.
+    /// Returns each writer and its highest sequence number, ordered by writer id.
     pub fn iter(&self) -> impl Iterator<Item = (WriterId, Seq)> + '_ {
         self.writers.iter().map(|(writer, seq)| (*writer, *seq))
     }
 
-    /// Takes up what another token holds. If that makes too many writers it is refused, and the token is as before.
+    /// Merges `other` into this token. Fails without changing the token if the result would have
+    /// too many writers.
     pub fn join(&mut self, other: &Self) -> Result<(), Refusal> {
         let new = other.writers.keys().filter(|writer| !self.writers.contains_key(writer)).count();
         self.check_room_for(new)?;
@@ -52,7 +55,8 @@ impl Token {
         Ok(())
     }
 
-    /// Whether [`Token::insert`] can take up this writer: to be asked before anything is written that could then not be answered.
+    /// Checks that [`Token::insert`] has room for `writer`. Call this before applying a write, so
+    /// that the response cannot fail afterwards.
     pub fn check_room(&self, writer: WriterId) -> Result<(), Refusal> {
         self.check_room_for(usize::from(!self.writers.contains_key(&writer)))
     }
@@ -67,11 +71,11 @@ impl Token {
         )))
     }
 
-    /// Takes up a writer's sequence number, which is at least 1. There must be room: see [`Token::check_room`].
+    /// Records a write. Panics if `seq` is 0 or the token is full; see [`Token::check_room`].
     pub fn insert(&mut self, writer: WriterId, seq: Seq) {
         assert!(seq.0 > 0, "sequences begin at 1");
         self.raise(writer, seq);
-        assert!(self.writers.len() <= TOKEN_MAX_WRITERS, "the caller has made sure of room");
+        assert!(self.writers.len() <= TOKEN_MAX_WRITERS, "the caller must call check_room first");
     }
 
     fn raise(&mut self, writer: WriterId, seq: Seq) {
@@ -80,7 +84,7 @@ impl Token {
     }
 }
 
-/// The text of writers with sequence numbers.
+/// Encodes writers and their sequence numbers as a hexadecimal string.
 pub(super) fn encode(writers: &BTreeMap<WriterId, Seq>) -> String {
     let mut bytes = Writer::with_capacity(1 + writers.len() * WRITER_BYTES);
     bytes.byte(VERSION);
@@ -91,7 +95,8 @@ pub(super) fn encode(writers: &BTreeMap<WriterId, Seq>) -> String {
     hex::encode(&bytes.into_bytes())
 }
 
-/// What [`encode`] made a text of, if these are no more than so many; `None` for any other text.
+/// Decodes the output of [`encode`]. Returns `None` for any other string, or if there are more than
+/// `writers_max` writers.
 pub(super) fn decode(text: &str, writers_max: usize) -> Option<BTreeMap<WriterId, Seq>> {
     if text.len() > 2 * (1 + writers_max * WRITER_BYTES) {
         return None;
@@ -133,7 +138,8 @@ mod tests {
         token(&writers.map(|writer| (writer, 1)).collect::<Vec<_>>())
     }
 
-    /// The text of these bytes, which need not be a token's.
+    /// Returns the hexadecimal encoding of the bytes that `fill` writes, which may be an invalid
+    /// token.
     fn text(fill: impl FnOnce(&mut Writer)) -> String {
         let mut bytes = Writer::new();
         fill(&mut bytes);

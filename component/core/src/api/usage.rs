@@ -1,4 +1,4 @@
-//! `GET /v1/usage`: the keys and prefixes that take the most memory.
+//! Implements `GET /v1/usage`, which lists the keys and key prefixes that use the most memory.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -11,15 +11,15 @@ use crate::refusal::Refusal;
 use crate::store::Store;
 use crate::values::cell::{Cell, DataType};
 
-/// The characters that end a level of a key's name.
+/// Characters that separate the levels of a hierarchical key name.
 const SEPARATORS: [char; 2] = ['/', ':'];
 
-/// What the request asks for.
+/// The query parameters of `GET /v1/usage`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsageQuery {
-    /// Only keys that begin with this count, and prefixes are one level longer.
+    /// Only keys with this prefix are counted. The reported prefixes extend it by one level.
     pub prefix: String,
-    /// How many keys, and how many prefixes.
+    /// Maximum length of the key list and of the prefix list.
     pub limit: usize,
 }
 
@@ -47,7 +47,7 @@ struct PrefixUsage<'s> {
     keys: usize,
 }
 
-/// The greatest of the items that were added.
+/// A bounded min-heap that keeps the `limit` largest items added to it.
 struct Largest<T> {
     items: BinaryHeap<Reverse<T>>,
     limit: usize,
@@ -70,7 +70,8 @@ impl<T: Ord> Largest<T> {
     }
 }
 
-/// The keys with this prefix in order, including expired ones that still take memory.
+/// Returns the memory usage of each key that starts with `prefix`, in key order. Includes expired
+/// keys that have not been collected yet.
 fn keys<'s>(store: &'s Store, prefix: &'s str) -> impl Iterator<Item = KeyUsage<'s>> {
     let cells = store.cells_from(&Cell::of_key(prefix, DataType::ALL[0]));
     let mut cells = cells.take_while(move |(cell, _)| cell.name.starts_with(prefix)).peekable();
@@ -88,7 +89,8 @@ fn keys<'s>(store: &'s Store, prefix: &'s str) -> impl Iterator<Item = KeyUsage<
 }
 
 impl Answer {
-    /// The largest keys and prefixes. It takes time in proportion to the entries under the prefix.
+    /// Builds the list of the largest keys and prefixes, in time proportional to the number of
+    /// entries under `prefix`.
     pub fn usage(store: &Store, UsageQuery { prefix, limit }: &UsageQuery) -> Self {
         #[derive(Serialize)]
         struct Body<'s> {
@@ -96,7 +98,7 @@ impl Answer {
             prefixes: Vec<PrefixUsage<'s>>,
         }
         let (mut largest_keys, mut prefixes) = (Largest::new(*limit), Largest::new(*limit));
-        // The keys of one prefix are adjacent.
+        // Keys are sorted, so all keys with the same prefix are adjacent.
         let mut group: Option<PrefixUsage<'_>> = None;
         for key in keys(store, prefix) {
             if let Some(end) = key.key[prefix.len()..].find(SEPARATORS) {

@@ -1,4 +1,5 @@
-//! Responses with the value of one key, within the size limit for responses.
+//! Builds responses that contain the value of one key, paging the value if it exceeds the response
+//! size limit.
 
 use crate::api::answer::ANSWER_MAX_BYTES;
 use crate::api::answer::Answer;
@@ -10,11 +11,12 @@ use crate::types::paging::{self, Page, Window};
 use crate::types::{self, map};
 use crate::values::cell::DataType;
 
-/// The size of a page of one value. It is below the limit so that other clients wait less for it.
+/// Size of one page of a large value. It is below the response size limit, so that building a page
+/// delays other clients less.
 const PAGE_BYTES: usize = 1 << 20;
 
 impl Answer {
-    /// The response to a read of a key.
+    /// Builds the response to a single-key read.
     pub fn read(store: &Store, name: &str, data_type: DataType, look: &Look) -> Result<Self, Refusal> {
         let fields = match &look.part {
             Part::All => None,
@@ -33,7 +35,7 @@ impl Answer {
         if look.extent == Extent::Whole && page.next.is_some() {
             return Err(Refusal::ValueTooLarge);
         }
-        // A key that is deleted between two pages ends with an empty one.
+        // If a key is deleted between two pages, return an empty last page instead of 404.
         let may_be_empty =
             look.or_empty || from.is_some() || (fields.is_some() && store.has_visible_key(name, data_type));
         if page.json.is_none() && !may_be_empty {
@@ -42,8 +44,8 @@ impl Answer {
         Ok(Self::page(store, name, data_type, page))
     }
 
-    /// The response to a write. The write is applied, so a value that is too large is not an error:
-    /// the response has its first page.
+    /// Builds the response to a single-key write. The write has already been applied, so an
+    /// oversized value is not an error: the response contains its first page.
     pub fn written(store: &Store, name: &str, data_type: DataType) -> Self {
         let mut page = paging::read_first(store, name, data_type, ANSWER_MAX_BYTES);
         if page.next.is_some() {

@@ -1,4 +1,5 @@
-//! What `/v1/members` and `/v1/status` show. `docs/reference/http-api.md` explains the fields.
+//! Serializable bodies of the `/v1/members` and `/v1/status` responses. The fields are documented
+//! in `docs/reference/http-api.md`.
 
 use serde::Serialize;
 
@@ -18,11 +19,12 @@ pub struct MemberView<'a> {
     pub agrees: Option<bool>,
 }
 
-/// A replica whose clock differs from this one's.
+/// The measured clock skew between a peer and this replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct ClockView<'a> {
     pub name: &'a str,
-    /// By how many milliseconds its clock is ahead; negative: behind.
+    /// How far the peer's clock is ahead of the local one, in milliseconds. Negative if it is
+    /// behind.
     pub ahead_ms: i64,
 }
 
@@ -44,14 +46,14 @@ pub struct StatusView<'a> {
     pub awake_until: u64,
     pub now: u64,
     pub keys: u64,
-    /// The memory that the state takes, in bytes, estimated from counts.
+    /// Estimated memory usage of the store, in bytes.
     pub store_bytes: u64,
     pub usage: UsageView,
     pub unsettled: u64,
     pub redone: u64,
     pub redo_refused: u64,
     pub repair: RepairView,
-    /// Replicas whose clocks differ from this one's by more than `skew-ms`.
+    /// Peers whose clock skew exceeds the `skew-ms` setting.
     pub clocks_off: Vec<ClockView<'a>>,
     pub dropped: DroppedView,
     pub combining: CombiningView,
@@ -64,7 +66,7 @@ pub struct StatusView<'a> {
     pub received: TrafficView,
 }
 
-/// What fills the replica's memory, and the limits, in bytes.
+/// Breakdown of the replica's memory usage, and the configured limits, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct UsageView {
     #[serde(flatten)]
@@ -78,7 +80,8 @@ pub struct UsageView {
 pub struct RepairView {
     pub sessions: u64,
     pub pending_ranges: u64,
-    /// While it is being filled, how many entries those who fill it have, as far as it knows: what `entries` will be, about.
+    /// During bootstrap, the number of entries that the source peers have reported. This estimates
+    /// the final value of `entries`.
     pub expected_entries: u64,
     pub received_bytes: u64,
     pub asked: u64,
@@ -129,7 +132,7 @@ pub struct LeasesView {
     pub refused: u64,
 }
 
-/// Frames, by why they were dropped.
+/// Counts of dropped incoming frames, by reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct DroppedView {
     pub broken: u64,
@@ -140,7 +143,7 @@ pub struct DroppedView {
     pub own: u64,
 }
 
-/// Of this incarnation.
+/// Frames and bytes transferred in one direction since this replica started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct TrafficView {
     pub frames: u64,

@@ -1,40 +1,41 @@
-//! The HTTP requests of triggers. The counterpart of `wit/calls.wit`, where each item is explained.
+//! The outgoing HTTP requests that triggers make, including redirect handling. The public types
+//! mirror `wit/calls.wit`.
 
 use super::url::{Hosts, Url};
 
 const REDIRECTS_MAX: u8 = 5;
 
-/// A `POST` for the host to make.
+/// An HTTP `POST` request for the host to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
-    /// To be named with its outcome.
+    /// Identifies the request when the host reports its outcome.
     pub id: u64,
-    /// Where to.
+    /// The absolute target URL.
     pub url: String,
-    /// Names in lower case.
+    /// Header names and values. Names are lowercase.
     pub headers: Vec<(String, String)>,
-    /// JSON.
+    /// The request body, as JSON.
     pub body: Vec<u8>,
-    /// The region of AWS Lambda for which it is to be signed.
+    /// If set, the host signs the request for AWS Lambda in this region.
     pub aws_region: Option<String>,
 }
 
-/// The head of the answer to a call.
+/// The parts of the HTTP response to a trigger call that the replica needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
-    /// The HTTP status.
+    /// The HTTP status code.
     pub status: u16,
-    /// The header `location`.
+    /// The `Location` header, if present.
     pub location: Option<String>,
 }
 
-/// What a trigger posts.
+/// The HTTP action of a trigger, updated as redirects are followed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Post {
     pub url: Url,
-    /// Those of the definition.
+    /// Extra headers from the trigger's definition.
     pub headers: Vec<(String, String)>,
-    /// In place of the event.
+    /// A custom body to send instead of the default event JSON.
     pub body: Option<String>,
     pub aws_region: Option<String>,
     pub redirects: u8,
@@ -45,7 +46,7 @@ impl Post {
         Self { url, headers: Vec::new(), body: None, aws_region: None, redirects: 0 }
     }
 
-    /// The request for this event of the trigger with this id.
+    /// Builds the HTTP request for `event`. The trigger's id is sent as the idempotency key.
     pub fn call(&self, id: u64, trigger_id: &str, event: &str) -> Call {
         let mut headers = self.headers.clone();
         if headers.iter().all(|(name, _)| name != "content-type") {
@@ -56,11 +57,12 @@ impl Post {
         Call { id, url: self.url.to_string(), headers, body, aws_region: self.aws_region.clone() }
     }
 
-    /// Gives whether it is done. If not, it leads to where it was redirected now.
+    /// Handles the HTTP response. Returns `true` on success, or `false` after a redirect, in which
+    /// case the request must be sent again to the updated URL.
     pub fn take_reply(&mut self, Reply { status, location }: Reply, hosts: &Hosts) -> Result<bool, String> {
         let from = self.url.authority();
         match (status, location) {
-            // 303 says that the request was carried out, and where its result is.
+            // 303 See Other means that the request was processed, so it is not followed.
             (200..=299 | 303, _) => Ok(true),
             (301 | 302 | 307 | 308, Some(location)) if self.aws_region.is_none() => self
                 .redirect(&location, hosts)
@@ -77,7 +79,7 @@ impl Post {
         let next = self.url.follow(location)?;
         hosts.check(&next)?;
         if next.origin() != self.url.origin() {
-            // They may be credentials for the first.
+            // Do not leak credentials in custom headers to a different origin.
             self.headers.clear();
         }
         (self.url, self.redirects) = (next, self.redirects + 1);

@@ -1,4 +1,4 @@
-//! The definitions of triggers, as `docs/guides/triggers.md` has them.
+//! Parses and validates trigger definitions. The format is described in `docs/guides/triggers.md`.
 
 use super::call::Post;
 use super::url::Url;
@@ -13,20 +13,22 @@ use crate::values::number::{self, Decimal};
 use crate::views::Views;
 use crate::views::query::{Input, end, input, object, read, take, wrong};
 
-/// Headers that say how a request travels, or that the replica sets.
+/// Headers that a definition may not set, because they control the HTTP transport or are set by the
+/// replica.
 const RESERVED_HEADERS: [&str; 8] =
     ["connection", "content-length", "expect", "host", "idempotency-key", "te", "transfer-encoding", "upgrade"];
 
 pub struct Definition {
     pub when: Condition,
     pub action: Action,
-    /// The members of the event that follow `id` and `trigger`.
+    /// The pre-rendered JSON members of the event that follow `id` and `trigger`.
     event_end: String,
 }
 
 pub enum Condition {
     Key(String, DataType, Bound),
-    /// The bound stays JSON, since what it means depends on the view as it is then.
+    /// A view's name and threshold. The threshold stays JSON, because its meaning depends on the
+    /// view's definition at the time of the check.
     View(String, String),
 }
 
@@ -56,20 +58,20 @@ impl Definition {
         Ok(Self { when, action, event_end })
     }
 
-    /// What is sent of the trigger with this name and id.
+    /// Returns the JSON event that is sent when this trigger fires.
     pub fn event(&self, name: &str, id: &str) -> String {
         format!(r#"{{"id":"{id}","trigger":{},{}}}"#, json::text(name), self.event_end)
     }
 }
 
 impl Condition {
-    /// The name of its key or view.
+    /// Returns the name of the key or view that the condition watches.
     pub fn subject(&self) -> &str {
         let (Self::Key(name, ..) | Self::View(name, _)) = self;
         name
     }
 
-    /// Its bound, if that is a number.
+    /// Returns the threshold if it is numeric.
     pub fn threshold(&self) -> Option<Decimal> {
         match self {
             Self::Key(_, _, Bound::Number(bound)) | Self::View(_, bound) => Decimal::of_json(bound),
@@ -133,7 +135,7 @@ fn header(name: &str, value: Json<'_>) -> Result<(String, String), Refusal> {
     }
 }
 
-/// A request to the Invoke API of AWS Lambda.
+/// Parses an `invoke` action into a request to the AWS Lambda Invoke API.
 fn invocation(mut members: Members<'_>) -> Result<Post, Refusal> {
     let arn = take_text(&mut members, "function")?;
     let (partition, region) = match arn.split(':').collect::<Vec<_>>()[..] {

@@ -1,25 +1,27 @@
-//! How far a trigger has got that has reached its bound.
+//! The replicated run record, which tracks the attempts to fire a trigger after it has reached its
+//! threshold.
 
 use serde::{Deserialize, Serialize};
 
 use crate::time::Timestamp;
 
-/// A call that nobody has reported on for so long is made again: its replica may be dead.
+/// An attempt that reports no outcome within this time is retried, since its replica may have died.
 const RUNNING_MS: u64 = 15_000;
-/// The pause after a failure: doubled each time, up to the maximum.
+/// Initial backoff after a failed attempt. Doubles on every failure, up to `BACKOFF_MAX_MS`.
 const PAUSE_MS: u64 = 1_000;
 const PAUSE_MAX_MS: u64 = 300_000;
 
-/// Stored as JSON. Of concurrent runs the greatest counts, so the order of the fields matters.
+/// The progress of a trigger's action, stored as JSON. Among concurrent records the greatest wins,
+/// so the field order matters for the derived `Ord`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Run {
     pub is_done: bool,
     pub attempts: u32,
-    /// Why the last attempt failed.
+    /// The error from the last attempt, if it failed.
     pub error: Option<String>,
-    /// When this was written, in milliseconds since 1970.
+    /// Time at which this record was written, in Unix milliseconds.
     pub at: u64,
-    /// Of the trigger.
+    /// Id of the trigger that this record belongs to.
     pub id: u64,
 }
 
@@ -29,7 +31,7 @@ impl Run {
     }
 
     pub fn text(&self) -> String {
-        serde_json::to_string(self).expect("texts and numbers can be JSON")
+        serde_json::to_string(self).expect("a run record is serializable")
     }
 
     pub fn state(&self) -> &'static str {
@@ -40,7 +42,8 @@ impl Run {
         }
     }
 
-    /// A clock that was ahead when it wrote the run does not put that off.
+    /// Returns the earliest time for the next attempt. The record's time is capped at `now`, so
+    /// that a writer with a fast clock cannot delay the retry.
     pub fn next_attempt(&self, now: Timestamp) -> Timestamp {
         let pause_ms = (PAUSE_MS << self.attempts.saturating_sub(1).min(16)).min(PAUSE_MAX_MS);
         now.min(Timestamp(self.at)).plus_ms(if self.error.is_some() { pause_ms } else { RUNNING_MS })

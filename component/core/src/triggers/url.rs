@@ -1,6 +1,7 @@
-//! The URLs that triggers call, and the hosts that they may.
+//! Parses the URLs that triggers call, and checks them against the `trigger-hosts` allowlist.
 //!
-//! The host's HTTP client parses a URL again. So only a plain subset of RFC 3986 is accepted, on whose host all parsers agree.
+//! The host's HTTP client parses each URL again. To rule out parser differences that could bypass
+//! the allowlist, only a simple subset of RFC 3986 is accepted.
 
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -9,20 +10,21 @@ use crate::refusal::quoted;
 
 const URL_MAX_BYTES: usize = 2_048;
 
-/// An `http` or `https` URL.
+/// A validated `http` or `https` URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Url {
     is_secure: bool,
-    /// In lower case.
+    /// The host name or IP address, in lowercase.
     host: String,
-    /// `None`: that of the scheme.
+    /// The port, or `None` for the scheme's default port.
     port: Option<u16>,
-    /// Path and query.
+    /// The path and query string.
     target: String,
 }
 
 impl Url {
-    /// An error says what is wrong, without repeating the URL, which may hold a secret.
+    /// Parses an absolute URL. Error messages do not quote the URL, because it may contain a
+    /// secret.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text.len() > URL_MAX_BYTES {
             return Err(format!("the URL is longer than {URL_MAX_BYTES} bytes"));
@@ -48,7 +50,8 @@ impl Url {
         })
     }
 
-    /// Where the header `location` of a redirect leads.
+    /// Resolves a redirect's `Location` header against this URL. Rejects a downgrade from `https`
+    /// to `http`.
     pub fn follow(&self, location: &str) -> Result<Self, String> {
         let has_scheme = location.split(['/', '?', '#']).next().is_some_and(|first| first.contains(':'));
         let path = self.path();
@@ -62,7 +65,7 @@ impl Url {
         if self.is_secure && !next.is_secure { Err("it leads from https to http".into()) } else { Ok(next) }
     }
 
-    /// The path, without the query.
+    /// Returns the path without the query string.
     pub fn path(&self) -> &str {
         self.target.split('?').next().unwrap_or_default()
     }
@@ -71,12 +74,12 @@ impl Url {
         if self.is_secure { "https" } else { "http" }
     }
 
-    /// The host, with the port unless that is the usual one.
+    /// Returns the host, followed by the port unless it is the scheme's default.
     pub fn authority(&self) -> String {
         self.port.map_or_else(|| self.host.clone(), |port| format!("{}:{port}", self.host))
     }
 
-    /// All before the path.
+    /// Returns the scheme and authority, such as `https://example.com:8443`.
     pub fn origin(&self) -> String {
         format!("{}://{}", self.scheme(), self.authority())
     }
@@ -107,12 +110,12 @@ fn host_and_port(authority: &str) -> Option<(String, Option<u16>)> {
     is_valid.then(|| (host.to_ascii_lowercase(), port))
 }
 
-/// The hosts that may be called.
+/// The allowlist of hosts and ports that triggers may call.
 #[derive(Clone, Debug, Default)]
 pub struct Hosts(Vec<(String, Option<u16>)>);
 
 impl Hosts {
-    /// Reads a list with commas.
+    /// Parses a comma-separated list of `HOST` or `HOST:PORT` entries.
     pub fn parse(list: &str) -> Result<Self, String> {
         let entries = list.split(',').map(str::trim).filter(|entry| !entry.is_empty());
         let host = |entry| {
@@ -122,7 +125,7 @@ impl Hosts {
         entries.map(host).collect::<Result<_, _>>().map(Self)
     }
 
-    /// Refuses a URL at another host, or at another port.
+    /// Returns an error unless the URL's host and port are on the allowlist.
     pub fn check(&self, url: &Url) -> Result<(), String> {
         let has_port =
             |port: Option<u16>| port == url.port || port == Some(url.port.unwrap_or(usual_port(url.is_secure)));

@@ -1,4 +1,5 @@
-//! The triggers that wait for their bounds, indexed so that a change checks few of them.
+//! An index of the triggers that are waiting for their threshold, so that a write needs to check
+//! only the few that it may affect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -9,23 +10,24 @@ use crate::values::cell::DataType;
 use crate::values::number::Decimal;
 use crate::views::Views;
 
-/// The name of a key with its type, or of a view.
+/// The key or view that a trigger watches: its name, and the data type if it is a key.
 type Subject = (Rc<str>, Option<DataType>);
 
-/// The names of the triggers that wait for one subject.
+/// The names of all triggers that watch the same key or view.
 #[derive(Default)]
 struct Group {
-    /// Those with a numeric bound. A value reaches the bounds at one end of this order first.
+    /// Triggers with a numeric threshold, sorted so that a check can stop at the first one not
+    /// reached.
     by_threshold: BTreeSet<(Decimal, Rc<str>)>,
     others: BTreeSet<Rc<str>>,
 }
 
 #[derive(Default)]
 pub struct Waiting {
-    /// The id and the condition of each trigger.
+    /// Each trigger's id and condition, by trigger name.
     conditions: BTreeMap<Rc<str>, (u64, Condition)>,
     groups: BTreeMap<Subject, Group>,
-    /// The triggers that are new, and the subjects that have changed, since the last check.
+    /// Triggers added since the last check.
     added: BTreeSet<Rc<str>>,
     changed: BTreeSet<Subject>,
 }
@@ -44,7 +46,7 @@ impl Waiting {
         self.conditions.is_empty()
     }
 
-    /// Whether some trigger may have reached its bound since the last check.
+    /// Returns whether any trigger may have reached its threshold since the last check.
     pub fn has_unchecked(&self) -> bool {
         !self.added.is_empty() || !self.changed.is_empty()
     }
@@ -59,7 +61,7 @@ impl Waiting {
         self.added.insert(Rc::clone(name));
     }
 
-    /// Returns the id of the trigger, if it was waiting.
+    /// Removes a trigger and returns its id, or `None` if it was not waiting.
     pub fn remove(&mut self, name: &Rc<str>) -> Option<u64> {
         let (id, condition) = self.conditions.remove(name)?;
         self.added.remove(name);
@@ -76,13 +78,13 @@ impl Waiting {
         Some(id)
     }
 
-    /// Notes that a key or a view of this name has changed.
+    /// Records that the key or view called `name` has changed.
     pub fn note(&mut self, name: &Rc<str>) {
         let subjects = self.groups.range((Rc::clone(name), None)..).map(|(subject, _)| subject);
         self.changed.extend(subjects.take_while(|(other, _)| other == name).cloned());
     }
 
-    /// Removes and returns the triggers that have reached their bounds, with their ids.
+    /// Removes the triggers that have reached their thresholds, and returns their names and ids.
     pub fn take_reached(&mut self, store: &Store, views: &Views) -> Vec<(Rc<str>, u64)> {
         let (added, changed) = (std::mem::take(&mut self.added), std::mem::take(&mut self.changed));
         let is_reached = |name: &&Rc<str>| self.conditions[*name].1.is_reached(store, views) == Ok(true);
@@ -90,7 +92,7 @@ impl Waiting {
         for group in changed.iter().map(|subject| &self.groups[subject]) {
             let ascending = group.by_threshold.iter().map(|(_, name)| name);
             reached.extend(ascending.clone().take_while(is_reached).cloned());
-            // For a minimum.
+            // A minimum decreases, so it reaches the highest thresholds first.
             reached.extend(ascending.rev().take_while(is_reached).cloned());
             reached.extend(group.others.iter().filter(is_reached).cloned());
         }

@@ -1,4 +1,5 @@
-//! Bounds that a value is to reach: the threshold reads of Kuper and Newton, *LVars: lattice-based data structures for deterministic
+//! Thresholds for reads and triggers that wait until a value has grown far enough. See the
+//! threshold reads in Kuper and Newton, *LVars: lattice-based data structures for deterministic
 //! parallelism* (2013).
 
 use crate::refusal::Refusal;
@@ -8,19 +9,20 @@ use crate::values::cell::{Cell, DataType};
 use crate::values::json::{self, Json, NESTING_MAX};
 use crate::values::number;
 
-/// What a value is to have reached, for its type.
+/// A condition on a key's value, parsed from the `until` parameter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Bound {
-    /// Counters and `maxregister`: at least this number; `minregister`: at most.
+    /// A counter or `maxregister` is at least this number, or a `minregister` is at most this
+    /// number.
     Number(String),
-    /// Sets: all these elements.
+    /// A set contains all of these elements.
     Elements(Vec<String>),
-    /// Registers and flags: this value.
+    /// A register or flag has this value.
     Value(String),
 }
 
 impl Bound {
-    /// Reads a bound, which is JSON.
+    /// Parses a JSON threshold and checks that it is valid for `data_type`.
     pub fn parse(data_type: DataType, text: &str) -> Result<Self, Refusal> {
         let wrong = |takes: &str| Refusal::BadRequest(format!("for a {}, `until` must be {takes}", data_type.name()));
         let checked = json::check(text).map_err(|_| wrong("JSON, with strings in quotes: until=\"done\""))?;
@@ -67,7 +69,7 @@ impl Bound {
         }
     }
 
-    /// Whether the value of a key has reached it.
+    /// Returns whether the key's value has reached this threshold. A missing key never has.
     pub fn is_reached(&self, store: &Store, name: &str, data_type: DataType) -> bool {
         let Some(cell) = store.find_value(&Cell::of_key(name, data_type)).filter(|cell| store.is_visible(*cell)) else {
             return false;
@@ -80,7 +82,7 @@ impl Bound {
             Self::Elements(elements) => elements.iter().all(|element| set::has(store, cell, data_type, element)),
             Self::Value(bound) => {
                 let value = value(store, cell, data_type);
-                let value = json::read(&value).expect("a value is JSON");
+                let value = json::read(&value).expect("stored values are valid JSON");
                 match value {
                     Json::Array(values) if data_type == DataType::MvRegister => {
                         values.iter().any(|value| value.canonical(number::canonical) == *bound)

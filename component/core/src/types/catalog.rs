@@ -1,4 +1,6 @@
-//! The records of views, triggers and their runs. A write replaces what it saw, and of concurrent ones the latest counts.
+//! Stores view definitions, trigger definitions and trigger run records. Each record is a
+//! last-writer-wins register: a write replaces the versions that it has seen, and the latest
+//! concurrent version wins.
 
 use std::rc::Rc;
 
@@ -10,17 +12,17 @@ use crate::refusal::Refusal;
 use crate::store::{Store, Write};
 use crate::values::catalog::Catalog;
 
-/// One write of a record. Stored as `[stamp, id, body]`.
+/// One version of a catalog record, stored as the JSON array `[stamp, id, body]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version<'s> {
     stamp: u64,
-    /// Tells it from all other writes, also of the same body.
+    /// Unique id of the write, which distinguishes versions that have the same body.
     pub id: u64,
-    /// JSON.
+    /// The record's content as JSON.
     pub body: &'s str,
 }
 
-/// The concurrent versions of a record.
+/// Returns all concurrent versions of a record.
 pub fn versions<'s>(store: &'s Store, catalog: Catalog, name: &str) -> impl Iterator<Item = Version<'s>> + use<'s> {
     store.find(&catalog.cell(name)).into_iter().flat_map(|found| store.entries(found)).filter_map(|entry| {
         let (stamp, id, body): (u64, u64, &RawValue) = serde_json::from_slice(store.payload(entry)).ok()?;
@@ -28,19 +30,20 @@ pub fn versions<'s>(store: &'s Store, catalog: Catalog, name: &str) -> impl Iter
     })
 }
 
-/// The body of the version that counts.
+/// Returns the body of a record's latest version.
 pub fn read<'s>(store: &'s Store, catalog: Catalog, name: &str) -> Option<&'s str> {
     versions(store, catalog, name).max().map(|version| version.body)
 }
 
-/// The names in a catalog after this one, ascending.
+/// Returns the record names that sort after `after`, in ascending order.
 pub fn names_after<'s>(store: &'s Store, catalog: Catalog, after: &str) -> impl Iterator<Item = &'s Rc<str>> + use<'s> {
     let first = catalog.cell(&format!("{after}\0"));
     let cells = store.cells_from(&first).take_while(move |(cell, _)| cell.name == first.name);
     cells.filter_map(|(cell, _)| Some(Catalog::of(cell)?.1))
 }
 
-/// Writes or deletes a record. The same body again changes nothing, so a trigger that each deployment defines fires once.
+/// Writes a record, or deletes it if `body` is `None`. Rewriting an identical body is a no-op, so a
+/// trigger that is redefined on every deployment still fires only once.
 pub fn write(
     write: &mut Write<'_>,
     catalog: Catalog,
@@ -56,7 +59,8 @@ pub fn write(
     write.drop_cell(&cell);
     match catalog {
         Catalog::Triggers => write.drop_cell(&Catalog::Runs.cell(name)),
-        // Else a full store would have a call repeated for ever.
+        // Run records bypass the size limit. Otherwise a full store would make a trigger fire
+        // forever.
         Catalog::Runs => write.lift_limit(),
         Catalog::Views | Catalog::Rights => {}
     }

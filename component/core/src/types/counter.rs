@@ -1,5 +1,6 @@
-//! Counters: one entry a writer, with that writer's total. After Shapiro et al., *A comprehensive study of convergent and
-//! commutative replicated data types* (2011), specifications 6 and 7.
+//! Counters, stored as one entry per writer that holds the writer's running total. See Shapiro et
+//! al., *A comprehensive study of convergent and commutative replicated data types* (2011),
+//! specifications 6 and 7.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,8 @@ use crate::values::payload::baseline::Baseline;
 use crate::values::payload::fold::{Fold, Sum};
 use crate::values::payload::total;
 
-/// Adds to the writer's own entry.
+/// Adds `up - down` to the local writer's total. Fails if that total or the counter's value would
+/// overflow.
 pub fn add(write: &mut Write<'_>, cell: &Cell, up: u64, down: u64) -> Result<(), Refusal> {
     if up == 0 && down == 0 {
         return Ok(());
@@ -45,23 +47,24 @@ fn is_within_bounds(cell: &Cell, total: i128) -> bool {
     if cell.leaf == DataType::GCounter { u64::try_from(total).is_ok() } else { i64::try_from(total).is_ok() }
 }
 
-/// Makes earlier baselines of this writer obsolete (see `store/baselines.rs`).
+/// Writes a zero total to mark that this writer's count restarts, which makes its earlier baselines
+/// obsolete (see `store/baselines.rs`).
 fn mark_restart(write: &mut Write<'_>, cell: &Cell) -> Result<(), Refusal> {
     Ok(write.put(cell, &total::payload(cell.leaf, 0))?)
 }
 
-/// Deletes a counter, or as much of it as was observed.
+/// Deletes a counter. If `observed` is given, removes only the amounts that the client had read.
 pub fn delete(write: &mut Write<'_>, cell: &Cell, observed: Option<&Observed>) -> Result<(), Refusal> {
     let store = write.store();
     let entries = store.find(cell).into_iter().flat_map(|found| store.entries(found));
     let writers: BTreeSet<WriterId> = entries.map(|entry| store.dot(entry).writer).collect();
     let spares_folded = observed.map_or(Ok(false), |observed| spares_folded(store, cell, &writers, observed))?;
-    // The last entries of an index are the cheapest to remove.
+    // Go in reverse order, because removing from the end of the cell's index is cheapest.
     for writer in writers.into_iter().rev() {
         if spares_folded && write.store().is_being_summed(writer) {
             continue;
         }
-        let (newest, _) = total_of(write.store(), cell, writer).expect("it has an entry");
+        let (newest, _) = total_of(write.store(), cell, writer).expect("the writer was found in this cell");
         let Some(observed) = observed.filter(|observed| !observed.covers(write.store().dot(newest))) else {
             write.drop_total(cell, writer);
             drop_sums(write, cell, writer);
@@ -77,7 +80,9 @@ pub fn delete(write: &mut Write<'_>, cell: &Cell, observed: Option<&Observed>) -
     Ok(())
 }
 
-/// Whether a deletion leaves the totals alone that are summed or about to be. They go together or not at all.
+/// Returns whether a deletion must keep the totals that have been folded into a sum, or are about
+/// to be. They can only be deleted together, so this fails if the client observed just some of
+/// them.
 fn spares_folded(
     store: &Store,
     cell: &Cell,
@@ -104,10 +109,12 @@ fn spares_folded(
     ))
 }
 
-/// Replaces the totals of these writers, oldest first, by a sum that is added to the total of the last.
+/// Folds the totals of `writers` (oldest first) into one sum. The last writer keeps its total and
+/// becomes the sum's anchor.
 pub fn sum_up(write: &mut Write<'_>, cell: &Cell, writers: &[WriterId]) -> Result<(), Refusal> {
-    let (&anchor, others) = writers.split_last().expect("there are several");
-    let total = |write: &Write<'_>, writer| total_of(write.store(), cell, writer).expect("each has a total");
+    let (&anchor, others) = writers.split_last().expect("writers is not empty");
+    let total =
+        |write: &Write<'_>, writer| total_of(write.store(), cell, writer).expect("every folded writer has a total");
     let mut sum = Sum { leaf: cell.leaf, anchor, from: writers[0].rank(), totals: 0, deducted: 0 };
     for earlier in write.store().sums_in_force(cell).iter().filter(|it| writers.contains(&it.anchor)) {
         sum.from = sum.from.min(earlier.from);
@@ -121,7 +128,7 @@ pub fn sum_up(write: &mut Write<'_>, cell: &Cell, writers: &[WriterId]) -> Resul
         sum.deducted += deductions.get(writer).unwrap_or(&0);
         write.drop_total(cell, *writer);
     }
-    // So that nobody gets the sum without its anchor.
+    // Include the anchor in the delta, so that no replica receives the sum without it.
     write.speak_of(write.store().dot(total(write, anchor).0));
     Ok(write.put(&cell.sums(), &Fold::Sum(sum).payload())?)
 }
@@ -131,11 +138,12 @@ fn drop_sums(write: &mut Write<'_>, cell: &Cell, anchor: WriterId) {
     sums.into_iter().for_each(|(entry, _)| write.drop_entry(entry));
 }
 
-/// Drops the baselines and repeats of a counter that have no effect any more.
+/// Removes a counter's deduction entries (baselines and repeats) that no longer affect its value.
 pub fn drop_obsolete_deductions(write: &mut Write<'_>, cell: &Cell) {
     let in_force = write.store().baselines_in_force(cell);
     let all = write.store().baselines(cell);
-    // A baseline can arrive before the total that it applies to.
+    // A baseline can arrive before the total that it applies to, so keep it until that writer's
+    // dots have arrived.
     let is_settled = |Dot { writer, seq }: Dot| {
         let store = write.store();
         store.is_retired(writer) || store.has_seen_up_to(writer, seq.max(Seq(store.tail(writer))))
@@ -148,19 +156,22 @@ pub fn drop_obsolete_deductions(write: &mut Write<'_>, cell: &Cell) {
     obsolete.into_iter().for_each(|(entry, _)| write.drop_entry(entry));
 }
 
-/// Subtracts from the writer's total an earlier one, of this sequence number, that another replica
-/// has deleted concurrently. It starts the total again, for members that cannot read a baseline.
+/// Subtracts from the local writer's total an earlier total, written at `seq`, that another replica
+/// deleted concurrently. Restarts the total instead of writing a baseline, which older members
+/// could not decode.
 pub fn subtract_deleted(write: &mut Write<'_>, cell: &Cell, (seq, deleted): (u64, i128)) -> Result<(), Refusal> {
     let writer = write.writer();
     let Some((own, total)) = total_of(write.store(), cell, writer) else { return Ok(()) };
     let higher = write.store().baselines_in_force(cell).remove(&writer).filter(|(_, it)| it.up_to.seq.0 > seq);
     let (seq, up_to_then) = higher.map_or((seq, deleted), |(_, baseline)| (baseline.up_to.seq.0, baseline.total));
-    // The restart below ends the effect of repeats.
+    // Subtract cancelled duplicate increments now, because their repeat entries stop applying after
+    // the restart below.
     let left = total - up_to_then - write.store().repeated_after(cell, writer, seq);
     if !is_within_bounds(cell, left) {
         return Err(Refusal::Overflow);
     }
-    // The caller has reduced the former totals by `deleted`. After another amount they are of no use.
+    // The caller has reduced its history of earlier totals by `deleted`. That history is invalid if
+    // a different amount was subtracted here.
     write.note_count(cell, (left != 0 && higher.is_none() && left == total - deleted).then_some((own, left)));
     write.drop_total(cell, writer);
     drop_obsolete_deductions(write, cell);
@@ -171,18 +182,19 @@ pub fn subtract_deleted(write: &mut Write<'_>, cell: &Cell, (seq, deleted): (u64
     Ok(())
 }
 
-/// The entry of a writer that counts, and its amount.
+/// Returns the entry that holds a writer's current total, and the amount.
 pub fn total_of(store: &Store, cell: &Cell, writer: WriterId) -> Option<(EntryRef, i128)> {
     let entry = store.entry_of_writer(store.find(cell)?, writer)?;
     Some((entry, total::amount(cell.leaf, store.payload(entry))))
 }
 
-/// Appends the sum. Returns false, and appends nothing, if the counter has expired.
+/// Appends the counter's value to `json`. Returns false, and appends nothing, if the counter has
+/// expired.
 pub fn read(store: &Store, cell: CellRef, leaf: DataType, json: &mut String) -> bool {
     let Some(count) = store.visible_count(cell) else { return false };
-    // A decrement may arrive before the increment that covers it.
+    // Clamp at zero, since a decrement may arrive before the increment that provided its rights.
     let count = if leaf == DataType::BCounter { count.max(0) } else { count };
-    // WebAssembly divides 128 bits in software.
+    // Format as `i64` when possible, because WebAssembly emulates 128-bit division in software.
     json.push_str(&i64::try_from(count).map_or_else(|_| count.to_string(), |count| count.to_string()));
     true
 }
@@ -219,7 +231,7 @@ mod tests {
         run(&mut right, DataType::GCounter, &[r#"{"increment":10}"#]).unwrap();
         assert_eq!(Site::agree(&mut left, &mut right, DataType::GCounter).as_deref(), Some("17"));
         let cell = left.store.find(&Cell::of_key("key", DataType::GCounter)).unwrap();
-        assert_eq!(left.store.entry_count_of(cell), 2, "one entry a writer");
+        assert_eq!(left.store.entry_count_of(cell), 2, "one entry per writer");
     }
 
     #[test]
@@ -257,7 +269,7 @@ mod tests {
         let mut site = Site::new(1);
         run(&mut site, DataType::PnCounter, &[r#"{"increment":9223372036854775807}"#]).unwrap();
         assert_eq!(run(&mut site, DataType::PnCounter, &[r#"{"increment":1}"#]), Err(Refusal::Overflow));
-        // From the upper bound to the lower in one operation, which is the greatest there is.
+        // The largest possible decrement takes the value from `i64::MAX` to `i64::MIN`.
         run(&mut site, DataType::PnCounter, &[r#"{"decrement":18446744073709551615}"#]).unwrap();
         assert_eq!(site.read(DataType::PnCounter).as_deref(), Some("-9223372036854775808"));
         assert_eq!(run(&mut site, DataType::PnCounter, &[r#"{"decrement":1}"#]), Err(Refusal::Overflow));
@@ -278,7 +290,8 @@ mod tests {
     fn another_writers_total_counts_for_the_bounds() {
         let (mut left, mut right) = Site::pair(DataType::GCounter, &[r#"{"increment":18446744073709551615}"#]);
         assert_eq!(run(&mut right, DataType::GCounter, &[r#"{"increment":1}"#]), Err(Refusal::Overflow));
-        // Nobody can refuse what is written concurrently: the sum is right all the same.
+        // Concurrent increments cannot be rejected, so the merged value may exceed `u64::MAX`. It
+        // must still be exact.
         left.run(DataType::GCounter, r#"{"delete":true}"#).unwrap();
         run(&mut left, DataType::GCounter, &[r#"{"increment":2}"#]).unwrap();
         let mut third = Site::new(3);
@@ -314,7 +327,7 @@ mod tests {
         let (leaf, cell) = (DataType::PnCounter, Cell::of_key("key", DataType::PnCounter));
         let (mut writer, mut deleter) = (Site::new(1), Site::new(2));
         run(&mut writer, leaf, &[r#"{"increment":1}"#, r#"{"delete":true}"#, r#"{"increment":2}"#]).unwrap();
-        // The deleter misses the frame with the restart marker.
+        // The deleting replica receives the last increment but not the earlier restart marker.
         let last = writer.run(leaf, r#"{"increment":4}"#).unwrap();
         deleter.store.join(&writer.store.chunk(Range::ALL, Some(&last)));
         deleter.run(leaf, r#"{"delete":true}"#).unwrap();

@@ -1,7 +1,8 @@
-//! Writes to items with a TTL. `store/lifetime.rs` describes the representation.
+//! Writes to items that have a TTL. `store/lifetime.rs` describes how TTLs are represented.
 //!
-//! Every write to such an item ends with a statement of its deadline, which replaces the earlier
-//! ones of the same lifetime. So the value never reaches another replica without its deadline.
+//! Every write to such an item also writes an expiry entry with the deadline, replacing the earlier
+//! expiry entries of the same lifetime. A value therefore never reaches another replica without its
+//! deadline.
 
 use std::collections::BTreeSet;
 
@@ -13,29 +14,31 @@ use crate::types::register;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::{Cover, Expiry, Span, TIME_END, target};
 
-/// How many expired lifetimes an item keeps at each end while it waits for garbage collection.
-/// This bounds the cost of an item with a very short TTL, and of a long outage.
+/// Number of oldest, and of newest, expired lifetimes that an item keeps until garbage collection.
+/// This bounds memory use for very short TTLs and during long outages.
 const KEPT_LIFETIMES: usize = 16;
-/// How many statements an item may collect while the TTL format is undecided.
+/// Maximum number of expiry entries per item while a bootstrapping replica does not yet know which
+/// TTL format the cluster supports.
 const PLAIN_STATEMENTS_MAX: usize = 64;
 
-/// What a write says of the end.
+/// The expiry that a write requests with `expires_in` or `expires_at`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lasting {
-    /// So many milliseconds from now on.
+    /// Expires this many milliseconds after the write.
     For(u64),
-    /// Until then.
+    /// Expires at this absolute time.
     Until(Timestamp),
-    /// For ever, whatever was said before.
+    /// Never expires. Removes any earlier TTL.
     ForEver,
 }
 
-/// How long it is remembered that something does not end any more: longer than any replica may have been away that repeats what was
-/// said before.
+/// How long the removal of a TTL is remembered. It must exceed the longest time that a replica can
+/// be offline, since that replica may resend the old deadline.
 const LIFTED_MS: u64 = 8 * 24 * 3_600_000;
 
 impl Lasting {
-    /// The same from this time on: an operation that is applied later must not last longer.
+    /// Converts a relative TTL into an absolute deadline, so that applying the operation later does
+    /// not extend it. Rejects deadlines that are in the past or out of range.
     pub fn from(self, now: Timestamp) -> Result<Self, Refusal> {
         match self {
             Self::For(ms) => Ok(Self::Until(now.plus_ms(ms))),
@@ -58,19 +61,20 @@ impl Lasting {
     }
 }
 
-/// Whether any item in this cell has a TTL.
+/// Returns whether any item in `cell` has an expiry entry.
 pub fn has_statements(store: &Store, cell: &Cell) -> bool {
     store.has_ttls() && store.find(&cell.expiry()).is_some()
 }
 
-/// The deadline of a value that is not a set, if it exists and has one. It is always in the future.
+/// Returns the deadline of a non-set value, or `None` if it is missing, expired or has no TTL.
 pub fn deadline(store: &Store, cell: &Cell) -> Option<Timestamp> {
     let item = store.item(cell, &[]);
     let lifetime = governing(store, &item, cell).filter(|lifetime| !lifetime.expiry.is_lifted)?;
     store.find_value(cell).filter(|found| store.is_visible(*found)).map(|_| lifetime.expiry.at)
 }
 
-/// The lifetime of the value that an item reads as.
+/// Returns the lifetime that determines an item's expiry. For an `ivar`, this is the lifetime of
+/// the winning value.
 fn governing<'i>(store: &Store, item: &'i Item<'_>, cell: &Cell) -> Option<&'i Lifetime> {
     match cell.leaf {
         DataType::IVar => item.lifetime_of(ItemPiece::Entry(register::winning_claim(store, store.find(cell)?)?)),
@@ -78,8 +82,9 @@ fn governing<'i>(store: &Store, item: &'i Item<'_>, cell: &Cell) -> Option<&'i L
     }
 }
 
-/// Writes to an item that has a TTL or gets one. `apply` makes the change in the cell that it is
-/// given, which for a counter is that of the current generation.
+/// Writes to an item that has or is being given a TTL, and updates its expiry entry. `apply`
+/// changes the value in the cell passed to it, which for a counter is the cell of the current
+/// generation.
 pub fn write_item(
     write: &mut Write<'_>,
     (cell, element): (&Cell, &[u8]),
@@ -93,10 +98,10 @@ pub fn write_item(
     let current = item.current().map(|lifetime| (lifetime.span, lifetime.expiry));
     let span =
         current.map_or(Span { born: now, written: now }, |(span, _)| Span { written: span.written.max(now), ..span });
-    // Expired entries that the write would not replace must stay, in case the TTL was extended.
+    // Keep expired entries that this write would merge with, in case a peer has extended their TTL.
     let keeps_expired = has_spans && cell.leaf.merges_entries();
-    // A new generation without a TTL still needs a statement, to record that it began after the
-    // deadline. With the least stamp it yields to an extension that is still on its way.
+    // A write without a TTL still needs an expiry entry, to record that it came after the previous
+    // deadline. Stamp 0 makes it lose against a TTL extension that is still in flight.
     let unbounded = (keeps_expired && !item.lifetimes().is_empty())
         .then(|| Expiry { stamp: Stamp(0), ..Lasting::ForEver.expiry(stamp) });
     let expiry = ttl.map(|ttl| ttl.expiry(stamp)).or(current.map(|(_, expiry)| expiry)).or(unbounded);
@@ -118,8 +123,8 @@ pub fn write_item(
     }
 }
 
-/// Marks a write that has no TTL and follows a deadline. This keeps a peer whose clock has not
-/// reached that deadline from assigning the write to the old lifetime.
+/// Records the time of a write without a TTL that follows an earlier deadline. This stops a peer
+/// with a slower clock from assigning the write to the expired lifetime.
 fn record_write_time(write: &mut Write<'_>, (cell, element): (&Cell, &[u8])) -> Result<(), Refusal> {
     let (item, now) = (write.store().item(cell, element), write.store().now());
     let (dots, replaced) = (item.uncovered(), item.obsolete_covers().collect::<Vec<_>>());
@@ -127,7 +132,8 @@ fn record_write_time(write: &mut Write<'_>, (cell, element): (&Cell, &[u8])) -> 
     put_cover(write, (cell, element), &Cover::marker(now, dots))
 }
 
-/// The generation in which a counter counts: the oldest of the current lifetime, or a new one.
+/// Returns the counter generation to increment: the oldest one of the current lifetime, or else a
+/// new one.
 fn generation(item: &Item<'_>, span: Span) -> u64 {
     let mut pieces = item.current().into_iter().flat_map(|lifetime| item.pieces_of(lifetime));
     let oldest = pieces.find_map(|piece| match piece {
@@ -137,8 +143,8 @@ fn generation(item: &Item<'_>, span: Span) -> u64 {
     oldest.unwrap_or(span.written.0.max(1))
 }
 
-/// The entries of expired lifetimes that a write removes. Statements with spans wait for garbage
-/// collection, because entries that this replica has not received may depend on them.
+/// Returns the entries of expired lifetimes that a write removes. Expiry entries with a time span
+/// are left to garbage collection, because entries that have not arrived yet may depend on them.
 fn superseded(write: &Write<'_>, item: &Item<'_>, cell: &Cell, has_spans: bool) -> Result<Vec<EntryRef>, Refusal> {
     let store = write.store();
     let expired: Vec<&Lifetime> = item.lifetimes().iter().filter(|it| it.has_expired(store.now())).collect();
@@ -150,7 +156,8 @@ fn superseded(write: &Write<'_>, item: &Item<'_>, cell: &Cell, has_spans: bool) 
     let mut entries: Vec<EntryRef> =
         dropped.iter().filter(|it| !is_emptied(it)).flat_map(|lifetime| item.entries_of(lifetime)).collect();
     if store.ttl_format == TtlFormat::Undecided && !has_spans && cell.leaf.merges_entries() && !entries.is_empty() {
-        // A peer may have an extension, and this replica will soon know whether it can keep them.
+        // Defer the write: a peer may have extended the TTL, and whether the expired entries can be
+        // kept depends on the TTL format, which is not known yet.
         return Err(Refusal::NotYet);
     }
     if overwrites {
@@ -161,7 +168,8 @@ fn superseded(write: &Write<'_>, item: &Item<'_>, cell: &Cell, has_spans: bool) 
     Ok(entries)
 }
 
-/// Replaces the statements of the current lifetime, and covers the entries that relied on them.
+/// Replaces the expiry entries of the current lifetime, and writes a cover that assigns the entries
+/// that depended on them to that lifetime.
 fn state(
     write: &mut Write<'_>,
     (cell, element): (&Cell, &[u8]),
@@ -170,10 +178,12 @@ fn state(
 ) -> Result<(), Refusal> {
     let item = write.store().item(cell, element);
     if item.pieces().into_iter().all(|piece| item.has_expired(piece)) {
-        // An increment of 0 does not create a counter.
+        // There is no live value to expire, for example after an increment of 0 on a missing
+        // counter.
         return Ok(());
     }
-    // Without a span, a statement cannot stand in for those with another deadline or writer.
+    // An old-format expiry entry (without a span) can replace only those with the same writer and
+    // deadline.
     let store = write.store();
     let lacks_covers = span.is_none() && store.ttl_format == TtlFormat::Undecided && cell.leaf.merges_entries();
     let is_repeated = |entry: &EntryRef| {
@@ -201,13 +211,14 @@ fn state(
     }
 }
 
-/// Covers as many entries as one cover holds. A correction takes care of the rest.
+/// Writes a cover entry, unless it is empty. Dots that do not fit in one cover are handled by a
+/// later correction.
 fn put_cover(write: &mut Write<'_>, (cell, element): (&Cell, &[u8]), cover: &Cover) -> Result<(), Refusal> {
     if cover.dots.is_empty() { Ok(()) } else { Ok(write.put(&cell.expiry(), &cover.payload(cell.leaf, element))?) }
 }
 
-/// Removes the observed statements and covers of an item whose observed values have been removed.
-/// What the remaining values need stays, or they would lose their TTL even after its deadline.
+/// Removes an item's observed expiry entries and covers, after its observed values were removed.
+/// Keeps those that the remaining values need, which would otherwise lose their TTL.
 pub fn remove(write: &mut Write<'_>, cell: &Cell, element: &[u8]) {
     let (store, target) = (write.store(), target(cell.leaf, element));
     if !has_statements(store, cell) {
@@ -216,7 +227,8 @@ pub fn remove(write: &mut Write<'_>, cell: &Cell, element: &[u8]) {
     let (item, is_observed) = (store.item(cell, element), |entry: &EntryRef| write.may_remove(*entry));
     let mut needed = Vec::new();
     for lifetime in item.lifetimes() {
-        // A peer may have missed the frame that overwrote the expired values.
+        // Keep the deadline of overwritten expired values, since a peer may have missed the
+        // overwrite.
         let may_be_overwritten = !cell.leaf.merges_entries() && item.has_spans() && lifetime.has_expired(store.now());
         if may_be_overwritten || lifetime.may_be_half_collected(store.now()) {
             needed.extend(item.metadata_of(lifetime));
@@ -231,31 +243,34 @@ pub fn remove(write: &mut Write<'_>, cell: &Cell, element: &[u8]) {
     write.drop_entries(removed);
 }
 
-/// The same for all items that have entries in this expiry cell.
+/// Calls `remove` for every item that has an entry in the given expiry cell.
 pub fn remove_all(write: &mut Write<'_>, statements: &Cell) {
     let store = write.store();
     let entries = store.find(statements).into_iter().flat_map(|found| store.entries(found));
     let items: BTreeSet<ItemKey> = entries.map(|entry| store.item_key(entry)).collect();
-    // The last entries of an index are the cheapest to remove.
+    // Go in reverse order, because removing from the end of the cell's index is cheapest.
     items.iter().rev().for_each(|(cell, element)| remove(write, cell, element));
 }
 
-/// Entries that were written without knowledge of their item's TTL.
+/// Entries whose writer did not know about the item's TTL, and which must be assigned to its
+/// lifetime.
 #[derive(Debug)]
 pub struct Uncovered(Cover);
 
 impl Uncovered {
-    /// Finds them in an item whose deadline has not passed.
+    /// Returns the uncovered entries of an item, if there are any and its deadline has not passed.
     pub fn find(store: &Store, (cell, element): &ItemKey) -> Option<Self> {
         let item = store.item(cell, element);
         let lifetime = governing(store, &item, cell).filter(|lifetime| !lifetime.expiry.is_lifted)?;
         let (time, review_at, mut dots) = (lifetime.span.born.max(store.now()), lifetime.expiry.at, item.uncovered());
         dots.retain(|dot| item.needs_weak_cover(*dot, lifetime));
-        // Weak, since a statement that has expired them may be on its way.
+        // The cover is weak because an expiry entry that already expired these entries may still be
+        // in flight.
         (!dots.is_empty()).then_some(Self(Cover { time, review_at, is_weak: true, dots }))
     }
 
-    /// Assigns them to the lifetime, unless that has been done meanwhile.
+    /// Writes a cover that assigns the entries to the item's lifetime, skipping any that were
+    /// covered since `find`.
     pub fn cover(&self, write: &mut Write<'_>, (cell, element): &ItemKey) -> Result<(), Refusal> {
         let item = write.store().item(cell, element);
         let mut dots = item.lifetime_at(self.0.time).map(|_| item.uncovered()).unwrap_or_default();

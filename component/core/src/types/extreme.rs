@@ -1,4 +1,4 @@
-//! Registers that keep the greatest, or the least, number that was ever set.
+//! Max and min registers, which keep the greatest or least number ever written.
 
 use std::cmp::Ordering;
 
@@ -8,8 +8,9 @@ use crate::values::cell::{Cell, DataType};
 use crate::values::number;
 use crate::values::payload::as_text;
 
-/// Writes a number (as JSON has it) in place of those that it beats, unless it beats none of those that are there. `renews`: those are
-/// written again.
+/// Writes a JSON number if it beats every current value, and removes the values that it replaces.
+/// If `renews` is set, existing winning values are also rewritten under new dots to extend their
+/// TTL.
 pub fn set(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool) -> Result<(), Refusal> {
     let store = write.store();
     let entries: Vec<EntryRef> = store.find(cell).into_iter().flat_map(|found| store.visible(found)).collect();
@@ -19,8 +20,8 @@ pub fn set(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool) -> Res
     if renews {
         for entry in &unbeaten {
             let payload = write.store().payload(*entry).to_vec();
-            // A copy of another value would survive its removal, and a cover extends it without
-            // one.
+            // Rewriting a different value would make it survive a concurrent removal. A cover
+            // extends its TTL instead, except in the plain TTL format, which has no covers.
             if payload == value.as_bytes() || write.store().ttl_format == TtlFormat::Plain {
                 write.drop_entry(*entry);
                 write.put(cell, &payload)?;
@@ -35,20 +36,21 @@ pub fn set(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool) -> Res
     Ok(write.put(cell, value.as_bytes())?)
 }
 
-/// Appends the extreme.
+/// Appends the register's maximum or minimum to `json`.
 pub fn read(store: &Store, cell: CellRef, leaf: DataType, json: &mut String) {
     let best = store
         .visible(cell)
         .max_by(|a, b| {
             let (a, b) = (as_text(store.payload(*a)), as_text(store.payload(*b)));
-            // One number may have been written in two ways (`1.5`, `1.50`): all replicas read the same one.
+            // Break ties between spellings of one number (`1.5`, `1.50`) by text, so that all
+            // replicas return the same one.
             better(leaf, a, b).then_with(|| a.cmp(b))
         })
-        .expect("a cell that is found has an entry");
+        .expect("a visible cell has an entry");
     json.push_str(as_text(store.payload(best)));
 }
 
-/// `Greater` if the first number beats the second.
+/// Compares two numbers in the register's order: `Greater` means that `a` wins.
 fn better(leaf: DataType, a: &str, b: &str) -> Ordering {
     let order = number::compare(a, b);
     if leaf == DataType::MinRegister { order.reverse() } else { order }
@@ -59,7 +61,7 @@ mod tests {
     use super::*;
     use crate::types::site::Site;
 
-    /// The value after setting these numbers one after the other.
+    /// Returns the register's value after setting each of `numbers` in order.
     fn after(leaf: DataType, numbers: &[&str]) -> String {
         let mut site = Site::new(1);
         for number in numbers {

@@ -1,16 +1,17 @@
-//! Flags: a token for each statement that no other replaced.
+//! Enable-wins and disable-wins flags. Each write replaces the entries that it has seen, so only
+//! concurrent writes coexist.
 
 use crate::refusal::Refusal;
 use crate::store::{CellRef, Store, Write};
 use crate::values::cell::Cell;
 
-/// Says that the flag is on or off, in place of all that was said.
+/// Enables or disables the flag, replacing all existing entries.
 pub fn set(write: &mut Write<'_>, cell: &Cell, on: bool) -> Result<(), Refusal> {
     write.drop_cell(cell);
     Ok(write.put(cell, &[on.into()])?)
 }
 
-/// Appends `true` or `false`; of concurrent statements, `wins` holds.
+/// Appends the flag's value to `json`. If concurrent writes disagree, the value is `wins`.
 pub fn read(store: &Store, cell: CellRef, wins: bool, json: &mut String) {
     let said = |entry| store.payload(entry) == [1];
     let on = if wins { store.visible(cell).any(said) } else { store.visible(cell).all(said) };

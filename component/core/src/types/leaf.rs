@@ -1,4 +1,5 @@
-//! Operations on a cell and its value, by the type of the cell.
+//! Dispatches reads and writes of a single cell (a non-map key or a map field) to the module for
+//! its data type.
 
 use crate::ids::clock::Stamp;
 use crate::refusal::Refusal;
@@ -8,7 +9,8 @@ use crate::types::operation::Operation;
 use crate::types::{counter, extreme, flag, register, rights, set};
 use crate::values::cell::{Cell, DataType};
 
-/// Applies an operation to a cell, whose type is not a map. `lasting`: what was said of the end of all that a request writes.
+/// Applies an operation to a non-map cell. `inherited_ttl` comes from an enclosing map operation,
+/// and applies if the operation has no TTL itself.
 pub fn apply(
     write: &mut Write<'_>,
     cell: &Cell,
@@ -45,8 +47,9 @@ pub fn apply(
     }
 }
 
-/// With `renews`, a value that is already there is written again under a new dot. It then survives
-/// even if this extension of its TTL arrives after the old entry was collected.
+/// Applies an operation without updating expiry entries. With `renews`, an unchanged value is
+/// rewritten under a new dot, so that it survives at peers that collected the old entry before the
+/// TTL extension arrived.
 fn apply_plain(
     write: &mut Write<'_>,
     cell: &Cell,
@@ -76,14 +79,15 @@ fn apply_plain(
         | Operation::Delete
         | Operation::Lasting(..)
         | Operation::Record(..) => {
-            unreachable!("parsing lets these reach no plain type")
+            unreachable!("the parser rejects these operations for leaf types")
         }
     }
 }
 
-/// Removes what was observed of these cells.
+/// Removes the entries of `cells`, limited to the observed ones if the request has
+/// `dayfly-observed`.
 pub fn remove_all(write: &mut Write<'_>, mut cells: Vec<Cell>) -> Result<(), Refusal> {
-    // Deadlines go last, since they stay with the values that were not observed.
+    // Process expiry cells last, because an expiry entry is kept if any of its values remain.
     cells.sort_by_key(|cell| cell.leaf == DataType::Expiry);
     cells.iter().try_for_each(|cell| remove(write, cell))
 }
@@ -91,15 +95,16 @@ pub fn remove_all(write: &mut Write<'_>, mut cells: Vec<Cell>) -> Result<(), Ref
 fn remove(write: &mut Write<'_>, cell: &Cell) -> Result<(), Refusal> {
     match cell.leaf {
         leaf if leaf.is_counter() => return counter::delete(write, cell, write.observed()),
-        // They outlive their counter if it was deleted while they were written.
+        // Baselines and repeats can outlive a counter that was deleted concurrently, so clean them
+        // up here.
         DataType::Baseline | DataType::Repeat => {
             for leaf in DataType::ALL.into_iter().filter(|leaf| leaf.is_counter()) {
                 counter::drop_obsolete_deductions(write, &Cell { leaf, ..cell.clone() });
             }
         }
-        // A sum goes with the total that it is added to.
+        // A folded sum is removed together with its anchor total, in `counter::delete`.
         DataType::Fold => {}
-        // It is no part of the map whose name it shares.
+        // Catalog records are not part of a user's map that has the same name.
         DataType::Catalog => {}
         DataType::Expiry => expiry::remove_all(write, cell),
         _ => write.remove_cell(cell),
@@ -107,7 +112,7 @@ fn remove(write: &mut Write<'_>, cell: &Cell) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The value of a cell, if it is a number.
+/// Returns the value of a cell if it is a number.
 pub fn number(store: &Store, cell: CellRef, leaf: DataType) -> Option<String> {
     let may_be = leaf.is_counter()
         || matches!(leaf, DataType::MaxRegister | DataType::MinRegister | DataType::LwwRegister | DataType::IVar);
@@ -118,7 +123,7 @@ pub fn number(store: &Store, cell: CellRef, leaf: DataType) -> Option<String> {
     json.starts_with(|first: char| first == '-' || first.is_ascii_digit()).then_some(json)
 }
 
-/// Appends the value of a cell to a JSON text. Returns false, and appends nothing, if it has
+/// Appends the value of a cell to `json`. Returns false, and appends nothing, if the value has
 /// expired.
 pub fn read(store: &Store, cell: CellRef, leaf: DataType, json: &mut String) -> bool {
     if !leaf.is_counter() && !store.is_visible(cell) {

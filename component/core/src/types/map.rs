@@ -1,5 +1,5 @@
-//! Maps: a leaf is a cell of its own, with the path from the map's root. So fields merge by their own types, and a map
-//! costs nothing but its leaves.
+//! Maps. Each leaf field is a separate cell, addressed by its path from the map's root. Fields
+//! therefore merge according to their own types, and the map itself needs no entries.
 
 use std::rc::Rc;
 
@@ -12,7 +12,8 @@ use crate::types::operation::Operation;
 use crate::values::cell::{Cell, DataType, PATH_MAX_BYTES, PATH_MAX_FIELDS};
 use crate::values::number;
 
-/// Applies an operation to the map, or nested map, at `at.path`. `lasting`: as in `leaf::apply`.
+/// Applies an operation to the map or nested map at `at.path`. `ttl` is inherited from the
+/// enclosing operation, and applies to fields that set none.
 pub fn apply(
     write: &mut Write<'_>,
     at: &Cell,
@@ -47,12 +48,12 @@ pub fn apply(
                 leaf::remove_all(write, cells)?;
             }
         }
-        _ => unreachable!("parsing lets these reach no map"),
+        _ => unreachable!("the parser rejects other operations for maps"),
     }
     Ok(())
 }
 
-/// The cells of a map under a path.
+/// Returns the cells of a map whose paths start with `path`.
 pub(super) fn under<'s>(
     store: &'s Store,
     name: &str,
@@ -62,7 +63,7 @@ pub(super) fn under<'s>(
     under_from(store, name, key_type, path, None)
 }
 
-/// The cells of a map under a path, without those before `start`.
+/// Returns the cells of a map whose paths start with `path`, skipping those before `start`.
 pub(super) fn under_from<'s>(
     store: &'s Store,
     name: &str,
@@ -70,7 +71,7 @@ pub(super) fn under_from<'s>(
     path: Vec<Rc<str>>,
     start: Option<&Cell>,
 ) -> impl Iterator<Item = (&'s Cell, CellRef)> + use<'s> {
-    // The least leaf type makes this the lower end of the subtree's range.
+    // `GCounter` is the lowest type, so this cell is the lower bound of the subtree.
     let from = Cell { name: name.into(), key_type, path, leaf: DataType::GCounter, generation: 0 };
     let cells = store.cells_from(start.map_or(&from, |start| start.max(&from)));
     cells.take_while(move |(cell, _)| {
@@ -78,7 +79,8 @@ pub(super) fn under_from<'s>(
     })
 }
 
-/// The cells with values, and of a counter's generations only the first, which reads as all.
+/// Filters `cells` to those that hold values. Yields only the first generation of a counter, since
+/// reading it includes the others.
 pub(super) fn leaves<'s>(
     cells: impl Iterator<Item = (&'s Cell, CellRef)>,
 ) -> impl Iterator<Item = (&'s Cell, CellRef)> {
@@ -88,7 +90,7 @@ pub(super) fn leaves<'s>(
     })
 }
 
-/// The types under which a field has entries. A nested map comes last.
+/// Returns the data types under which `field` has entries. `Map` comes last, if present.
 pub fn types_of_field(store: &Store, name: &str, key_type: DataType, field: &Rc<str>) -> Vec<DataType> {
     let mut types = Vec::new();
     for (cell, _) in leaves(under(store, name, key_type, vec![Rc::clone(field)])) {
@@ -101,8 +103,8 @@ pub fn types_of_field(store: &Store, name: &str, key_type: DataType, field: &Rc<
     types
 }
 
-/// The fields of a map that hold a number, with their types and numbers, greatest first; of equal ones by name. `None`: there is no
-/// such map.
+/// Returns the `count` numeric fields with the highest values, in descending order with ties
+/// ordered by name. Returns `None` if the map does not exist.
 pub fn top(store: &Store, name: &str, count: usize) -> Option<Vec<(Rc<str>, DataType, String)>> {
     let fields = leaves(store.cells_of_key(name, DataType::Map)).filter(|(cell, _)| cell.path.len() == 1);
     let numbers = fields.filter_map(|(cell, found)| {
@@ -112,12 +114,13 @@ pub fn top(store: &Store, name: &str, count: usize) -> Option<Vec<(Rc<str>, Data
     store.has_visible_key(name, DataType::Map).then(|| greatest(numbers, count))
 }
 
-/// So many of the greatest numbers, greatest first; equal ones in the order in which they came.
+/// Returns the `count` items with the highest numbers, in descending order. Ties keep their input
+/// order.
 pub fn greatest<N>(all: impl Iterator<Item = (N, DataType, String)>, count: usize) -> Vec<(N, DataType, String)> {
     let mut first: Vec<(N, DataType, String)> = Vec::new();
     for item in all {
         let ranks_before = |(_, _, number): &(N, DataType, String)| number::compare(number, &item.2).is_ge();
-        // Most items are rejected by one comparison.
+        // Compare with the lowest kept item first, which rejects most items without a search.
         if first.len() < count || first.last().is_some_and(|last| !ranks_before(last)) {
             first.truncate(count - 1);
             first.insert(first.partition_point(ranks_before), item);
@@ -185,8 +188,9 @@ mod tests {
         let read = read_map(&site).unwrap();
         let places: Vec<usize> = types.map(|name| read.find(&name).unwrap()).collect();
         assert_eq!(read.matches("\"f\":").count(), 1, "types under one name share its object");
-        // The inner counter comes after the place of the outer one, which `find` gives.
-        assert!(places.is_sorted(), "types stand in their order");
+        // `find` returns the outer `gcounter`, because the nested map's counter comes later in the
+        // text.
+        assert!(places.is_sorted(), "types are rendered in order");
     }
 
     #[test]
@@ -195,7 +199,7 @@ mod tests {
         update(&mut site, r#""a\"\\\n\u0000é{":{"type":"ewflag","enable":true}"#).unwrap();
         let value: serde_json::Value = serde_json::from_str(&read_map(&site).unwrap()).unwrap();
         assert_eq!(value["a\"\\\n\0é{"]["ewflag"], true);
-        // A name that ends like an opening brace must not hide a comma.
+        // A value that ends in `{` must not suppress the comma before the next field.
         update(&mut site, r#""b":{"type":"lwwregister","set":"{"},"c":{"type":"ewflag","enable":true}"#).unwrap();
         let value: serde_json::Value = serde_json::from_str(&read_map(&site).unwrap()).unwrap();
         assert_eq!(value.as_object().unwrap().len(), 3);
@@ -234,7 +238,7 @@ mod tests {
         let names: Vec<&String> = value.as_object().unwrap().keys().collect();
         assert_eq!(names, ["e", "f\u{0}", "fa"]);
         assert_eq!(value["fa"]["map"]["x"]["map"]["f"]["ewflag"], true);
-        // Within a nested map, through `update`.
+        // Remove a field of a nested map.
         update(&mut site, r#""fa":{"type":"map","remove":["x"]}"#).unwrap();
         let value: serde_json::Value = serde_json::from_str(&read_map(&site).unwrap()).unwrap();
         assert_eq!(value["fa"].as_object().unwrap().len(), 2, "the map is gone, counter and set are left");
@@ -265,7 +269,7 @@ mod tests {
         }
     }
 
-    /// An operation on a counter under this path.
+    /// Returns a JSON map operation that increments a counter nested at `path`.
     fn nested(path: &[String]) -> String {
         let mut field = r#"{"type":"gcounter","increment":1}"#.to_owned();
         for (depth, name) in path.iter().enumerate().rev() {

@@ -1,10 +1,12 @@
-//! Idempotency keys. A write with a key leaves a record, and a replica that has the record does not
-//! apply the write again. `retries.rs` handles replicas that both applied it.
+//! Idempotency keys. A write with a key leaves a replicated record, and a replica that has the
+//! record does not apply the write again. `retries.rs` handles the case where two replicas both
+//! applied it.
 //!
-//! A key that the caller chooses is kept for a window, a day by default. Client libraries send
-//! *sequenced* keys instead: a client id and a number, like Kafka's idempotent producer. A client
-//! takes the next number only after a write has succeeded without a retry, so each write replaces
-//! the record of the one before it, and the last record needs to live for minutes only.
+//! A key chosen by the caller is kept for the idempotency window, one day by default. Client
+//! libraries send *sequenced* keys instead: a client id and a sequence number, like Kafka's
+//! idempotent producer. A client advances the number only after a write has succeeded without a
+//! retry. Each write can therefore replace the previous record, and the last record is needed for
+//! only a few minutes.
 
 use std::collections::BTreeMap;
 
@@ -19,33 +21,34 @@ use crate::values::cell::DataType;
 use crate::values::payload::expiry::Expiry;
 use crate::values::payload::request::{self, Added, Effect, KeyKind, Overwritten, Recorded};
 
-/// How long a sequenced key is kept unless its request is retried.
+/// Lifetime of a sequenced key's record, unless the request is retried.
 pub const SEQUENCED_MS: u64 = 5 * 60_000;
-/// The most overwritten entries that a record names, at about 12 bytes each.
+/// Maximum number of overwritten entries that a record lists. Each takes about 12 bytes.
 const OVERWRITTEN_MAX: usize = 256;
 
-/// A request's idempotency key, and what distinguishes it from other requests with the same key.
+/// A request's idempotency key, with a hash that detects reuse of the key for a different request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Once {
-    /// As the client chose it, or as [`Self::in_scope`] has changed it.
+    /// The key as sent by the client, possibly prefixed by [`Self::in_scope`].
     pub key: String,
-    /// Of method, path, query and body.
+    /// Hash of the request's method, path, query and body.
     pub digest: u64,
-    /// Whether the client says that an earlier attempt may have been applied.
+    /// Whether the client sent `dayfly-retry`, meaning that an earlier attempt may have been
+    /// applied.
     pub is_retry: bool,
 }
 
-/// How long a replica keeps keys, and how much memory those of callers may take.
+/// Time and memory limits for idempotency records.
 #[derive(Clone, Copy, Debug)]
 pub struct Retention {
-    /// In milliseconds.
+    /// How long a caller-chosen key is remembered, in milliseconds.
     pub window_ms: u64,
-    /// In bytes.
+    /// Memory budget for the records of caller-chosen keys, in bytes.
     pub budget_bytes: usize,
 }
 
 impl Retention {
-    /// For a store that is limited to `store_bytes`.
+    /// Builds the limits from the configuration. The memory budget defaults to `store_bytes`.
     pub fn new(limits: KeyLimits, store_bytes: u64) -> Self {
         let budget_bytes = usize::try_from(limits.budget_bytes.unwrap_or(store_bytes)).unwrap_or(usize::MAX);
         Self { window_ms: limits.window_ms, budget_bytes }
@@ -57,33 +60,37 @@ impl Once {
         format!("{:016x}", self.digest)
     }
 
-    /// Makes the key private to a scope. It stays unscoped where a member that knows no scopes has
-    /// applied the request, or may yet receive a retry of it (`has_older_members`).
+    /// Prefixes the key with `scope`, so that different subjects cannot collide. The key stays
+    /// unscoped if an older member without scope support has applied the request, or could still
+    /// receive a retry (`has_older_members`).
     pub fn in_scope(self, scope: &str, store: &Store, has_older_members: bool) -> Self {
         if KeyKind::of(&self.key) == KeyKind::Sequenced {
-            // Its client id is already private, and the client's token may change between writes.
+            // A sequenced key needs no scope: its client id is already private, and the client's
+            // access token may change between writes.
             return self;
         }
-        // No header can contain a null byte, so no unscoped key equals this one.
+        // Headers cannot contain a null byte, so a client cannot forge a scoped key.
         let scoped = Self { key: format!("\0{scope} {}", self.key), ..self };
         let was_unscoped = self.first(store).is_some_and(|(dot, is_same)| is_same && !dot.writer.has_generations());
         if (was_unscoped || has_older_members) && scoped.first(store).is_none() { self } else { scoped }
     }
 
-    /// The first write of this request, with true; or else the first with its key, with false.
+    /// Returns the dot of the earliest record with this key, and whether that record is for the
+    /// same request. Records of the same request take precedence.
     pub fn first(&self, store: &Store) -> Option<(Dot, bool)> {
         let all = recorded(store, &self.key).into_iter();
         let all = all.map(|((_, dot), Recorded(_, digest, _))| (dot, digest == self.digest_text()));
         all.min_by_key(|(_, is_same)| !is_same)
     }
 
-    /// Whether another writer has made this request too.
+    /// Returns whether a writer other than `writer` has also applied a request with this key.
     pub fn is_made_by_another(&self, store: &Store, writer: WriterId) -> bool {
         let is_marker = |record: &Recorded| record.2.is_none() && KeyKind::of(&self.key) == KeyKind::Sequenced;
         recorded(store, &self.key).iter().any(|((_, dot), record)| dot.writer != writer && !is_marker(record))
     }
 
-    /// The records of this key's client, with their sequence numbers. Empty for other keys.
+    /// Returns the sequence numbers and records of this key's client. Empty if the key is not
+    /// sequenced.
     fn records_of_client(&self, store: &Store) -> Vec<(u64, EntryRef)> {
         let Some((client, _)) = request::sequence(self.key.as_bytes()) else { return Vec::new() };
         let prefix = request::prefix_of_client(client);
@@ -95,27 +102,29 @@ impl Once {
         request::sequence(self.key.as_bytes()).map(|(_, number)| number)
     }
 
-    /// Whether this is a sequenced key beyond all that its client has used. One lookup then rules
-    /// out both a retry and a delayed copy.
+    /// Returns whether this key is sequenced and newer than all of its client's records. If so, the
+    /// request is neither a retry nor a delayed duplicate.
     pub fn is_newest(&self, store: &Store) -> bool {
         self.sequence_number().is_some_and(|own| self.records_of_client(store).iter().all(|(number, _)| *number < own))
     }
 
-    /// Whether its client has moved on, so that this is a delayed copy whose record may be gone.
+    /// Returns whether the client has since used a higher sequence number. The request is then a
+    /// delayed duplicate whose record may already be gone.
     pub fn is_outdated(&self, store: &Store) -> bool {
         let own = self.sequence_number();
         self.records_of_client(store).into_iter().any(|(number, _)| Some(number) > own)
     }
 
-    /// The records that this write replaces. Those of a request with several attempts stay, since
-    /// the attempts are merged for as long as both records live.
+    /// Returns the client's older records, which this write replaces. Records of a request with
+    /// several attempts are kept, because merging the attempts needs them.
     fn replaced_records(&self, store: &Store) -> Vec<EntryRef> {
         let (own, records) = (self.sequence_number(), self.records_of_client(store));
         let keys = records.chunk_by(|one, other| one.0 == other.0);
         keys.filter(|same| same.len() == 1 && Some(same[0].0) < own).map(|same| same[0].1).collect()
     }
 
-    /// Whether this is the retry of a sequenced key whose records are all short-lived.
+    /// Returns whether this is a retry of a sequenced key that has no record lasting the full
+    /// window yet.
     pub fn needs_extension(&self, store: &Store, retention: Retention) -> bool {
         let own = self.sequence_number();
         let is_long_lived = |(number, entry): (u64, EntryRef)| {
@@ -125,25 +134,27 @@ impl Once {
         self.is_retry && own.is_some() && !self.records_of_client(store).into_iter().any(is_long_lived)
     }
 
-    /// Keeps the key for the whole window, by a record without an effect: a replica that is cut off
-    /// may have applied another attempt.
+    /// Writes an extra record, without an effect, that keeps the key for the full window. This is
+    /// needed because a partitioned replica may have applied another attempt.
     pub fn extend(&self, write: &mut Write<'_>, stamp: Stamp, retention: Retention) -> Result<(), Refusal> {
         Ok(write.put(&request::cell(), &self.record(None, stamp, retention.window_ms)?)?)
     }
 
     fn record(&self, effect: Option<Effect>, stamp: Stamp, lifetime_ms: u64) -> Result<Vec<u8>, Refusal> {
         let record = Recorded(self.key.clone(), self.digest_text(), effect);
-        let element = serde_json::to_vec(&record).expect("texts and numbers can be JSON");
+        let element = serde_json::to_vec(&record).expect("an idempotency record is serializable");
         if element.len() > PAYLOAD_MAX_BYTES {
             return Err(Refusal::BatchTooLarge);
         }
         Ok(Expiry { stamp, at: stamp.time().plus_ms(lifetime_ms), is_lifted: false }.payload(DataType::GSet, &element))
     }
 
-    /// Records the request, with the last dot of what it wrote.
+    /// Writes the idempotency record for the request. Must be the last change in `write`, because
+    /// the record refers to the write's dots by their distance from its own.
     pub fn remember(&self, write: &mut Write<'_>, stamp: Stamp, retention: Retention) -> Result<(), Refusal> {
         let (store, own) = (write.store(), write.first() + write.made());
-        // The last of a cell counts: an earlier one was deleted by the same write.
+        // If a counter appears twice, keep the last update: the same write has deleted the earlier
+        // one.
         let before: BTreeMap<_, _> = write.counts().iter().map(|count| (&count.cell, count.former)).collect();
         let added = before.into_iter().filter_map(|(cell, former)| {
             let (entry, total) = counter::total_of(store, cell, write.writer())?;
@@ -165,7 +176,7 @@ impl Once {
             KeyKind::Internal => KeyLimits::default().window_ms,
         };
         let payload = self.record(Some(effect), stamp, lifetime_ms)?;
-        // Removing is the way out of a full store.
+        // Removals get extra room, since they are the only way to free space in a full store.
         let is_removal = write.made() == 0 && write.changes() > 0;
         if kind == KeyKind::Caller {
             let reserve = if is_removal { retention.budget_bytes / 4 } else { 0 };
@@ -182,8 +193,9 @@ impl Once {
     }
 }
 
-/// How long after `first`, a record, another one with its key is an attempt of the same request.
-/// Later the key may have expired, by a clock that is ahead, and be in use again.
+/// Returns how long after the record `first` another record with the same key still counts as an
+/// attempt of the same request. After that, a replica with a fast clock may have expired the key
+/// and accepted it for a new request.
 pub(super) fn concurrency_ms(store: &Store, first: Dot) -> u64 {
     let entry = store.entries_within(first.writer, first.seq.0, first.seq.0).next();
     let payload = store.payload(entry.expect("the record is live"));
@@ -191,7 +203,7 @@ pub(super) fn concurrency_ms(store: &Store, first: Dot) -> u64 {
     if KeyKind::of_payload(payload) == KeyKind::Sequenced { u64::MAX } else { at.since_ms(stamp.time()) / 24 * 23 }
 }
 
-/// The requests with a key, the earliest first.
+/// Returns all idempotency records for `key`, ordered by timestamp.
 pub(super) fn recorded(store: &Store, key: &str) -> BTreeMap<(Stamp, Dot), Recorded> {
     let prefix = request::prefix(key);
     let entries = store.find(&request::cell()).into_iter().flat_map(|found| store.entries_with(found, &prefix));

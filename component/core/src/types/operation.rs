@@ -1,4 +1,4 @@
-//! Operations, parsed from JSON and checked against the type that they are for.
+//! Parses write operations from JSON and validates them against the key's data type.
 
 use std::borrow::Cow;
 
@@ -12,43 +12,45 @@ use crate::values::json::{Json, Members};
 use crate::values::number;
 use crate::wire::formats::Formats;
 
-/// The most bytes that one operation's values take, in canonical form, together.
+/// Maximum total size of the values in one operation, measured as canonical JSON.
 pub const PAYLOAD_MAX_BYTES: usize = 64 * 1024;
 
-/// An operation that its type has.
+/// A write operation that has been validated against its data type.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Counters.
+    /// Increments a counter.
     Increment(u64),
-    /// Counters that can fall.
+    /// Decrements a counter.
     Decrement(u64),
-    /// `bcounter`: what a decrement becomes once the replica has the lease with this dot for it.
+    /// Decrements a `bcounter` using the counter lease with this dot. Replaces `Decrement` once the
+    /// lease is held.
     Spend(u64, Dot),
-    /// `bcounter`: frees the rights whose leases have ended.
+    /// Releases the rights of a `bcounter` that are locked by expired leases.
     Unlock,
-    /// Writes a record, which is JSON, into a catalog, or deletes it.
+    /// Writes a JSON record to a catalog (such as a view definition), or deletes it if `None`.
     Record(Catalog, Option<String>),
-    /// Sets: elements as canonical JSON, equal fractions in one form, each once.
+    /// Adds elements to a set. They are canonical JSON, sorted and deduplicated.
     Add(Vec<String>),
-    /// `orset`, `rwset`: the same.
+    /// Removes elements from a set. They are canonical JSON, sorted and deduplicated.
     Remove(Vec<String>),
-    /// Registers: the value as canonical JSON, numbers as they were written; for a max- or minregister a number.
+    /// Sets a register to a canonical JSON value, with numbers kept as the client wrote them. Max
+    /// and min registers accept only numbers.
     Set(String),
-    /// Flags: enable or disable.
+    /// Enables (`true`) or disables (`false`) a flag.
     Flag(bool),
-    /// Maps: fields with their types and operations.
+    /// Updates map fields, each given as name, data type and operation.
     Update(Vec<(String, DataType, Operation)>),
-    /// Maps: fields to drop.
+    /// Removes the named fields from a map.
     RemoveFields(Vec<String>),
-    /// Any key, as a whole.
+    /// Deletes the entire key, of any type.
     Delete,
-    /// Another one, not of these two, with what it says of the end.
+    /// An operation with a TTL. The inner operation is never `Delete` or another `WithTtl`.
     Lasting(Box<Operation>, Lasting),
 }
 
 impl Operation {
-    /// Parses what stands beside `type` and `key` in a request: exactly one member. `Delete` is accepted only where
-    /// `may_delete`.
+    /// Parses exactly one operation, with an optional TTL, from a JSON object whose `type` and
+    /// `key` members have been removed. `delete` is accepted only if `may_delete` is set.
     pub fn parse(data_type: DataType, members: Members<'_>, may_delete: bool) -> Result<Self, Refusal> {
         let operation = parse_one(data_type, members, may_delete)?;
         if operation.payload_bytes() > PAYLOAD_MAX_BYTES {
@@ -57,7 +59,7 @@ impl Operation {
         Ok(operation)
     }
 
-    /// The operation proper, and what it says of the end.
+    /// Splits the operation into its inner operation and its TTL, if any.
     pub fn parts(&self) -> (&Self, Option<Lasting>) {
         match self {
             Self::Lasting(inner, lasting) => (inner, Some(*lasting)),
@@ -65,7 +67,7 @@ impl Operation {
         }
     }
 
-    /// Has the time that it gives something begin now.
+    /// Converts all relative TTLs in the operation into deadlines, counted from `now`.
     pub fn begin(&mut self, now: Timestamp) -> Result<(), Refusal> {
         match self {
             Self::Lasting(inner, lasting) => {
@@ -77,7 +79,7 @@ impl Operation {
         }
     }
 
-    /// What members have to understand that are sent it.
+    /// Returns the lowest member format that can decode the entries that this operation writes.
     pub fn formats(&self, data_type: DataType) -> Formats {
         match self {
             _ if data_type >= DataType::BCounter => Formats::WITH_PROGRAMS,
@@ -91,7 +93,7 @@ impl Operation {
         }
     }
 
-    /// The bytes of its values in canonical form.
+    /// Returns the total size of the operation's values as canonical JSON.
     fn payload_bytes(&self) -> usize {
         match self {
             Self::Lasting(inner, _) => inner.payload_bytes(),
@@ -125,7 +127,7 @@ fn parse_one(data_type: DataType, mut members: Members<'_>, may_delete: bool) ->
     Ok(Operation::Lasting(Box::new(operation), lasting))
 }
 
-/// Takes out what is said of the end.
+/// Removes `expires_in` or `expires_at` from `members` and parses it.
 fn take_lasting(members: &mut Members<'_>) -> Result<Option<Lasting>, Refusal> {
     let said = members.extract_if(.., |(name, _)| matches!(&**name, "expires_in" | "expires_at"));
     let said: Vec<_> = said.collect();
@@ -144,13 +146,13 @@ fn take_lasting(members: &mut Members<'_>) -> Result<Option<Lasting>, Refusal> {
     }
 }
 
-/// The longest time that something may last, in seconds: a hundred years.
+/// Maximum value of `expires_in`, in seconds (100 years).
 const LASTING_MAX_S: f64 = 3_155_760_000.0;
 
-/// Seconds as milliseconds.
+/// Parses an `expires_in` value in seconds and returns it in milliseconds.
 fn seconds(number: &str) -> Result<u64, Refusal> {
     let seconds = number.parse().ok().filter(|seconds| (0.001..=LASTING_MAX_S).contains(seconds));
-    // The cast holds, within these bounds.
+    // The range check above ensures that the cast cannot overflow.
     let ms = seconds.map(|seconds: f64| (seconds * 1000.0).round() as u64);
     ms.ok_or_else(|| Refusal::BadValue("expires_in must be 0.001 to 3155760000 seconds, or null".into()))
 }
@@ -197,7 +199,8 @@ fn parse_plain(data_type: DataType, members: Members<'_>, may_delete: bool) -> R
     }
 }
 
-/// What an operation takes. The OpenAPI document has a schema of each name.
+/// The kind of argument that an operation takes. Each variant name is also a schema name in the
+/// OpenAPI document.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Argument {
     Amount,
@@ -210,7 +213,7 @@ pub(crate) enum Argument {
     FieldNames,
 }
 
-/// The operations of a type.
+/// Returns the name and argument kind of each operation that `data_type` supports.
 pub(crate) fn operations_of(data_type: DataType) -> &'static [(&'static str, Argument)] {
     use Argument::{Amount, Elements, Field, FieldNames, Fields, Number, True, Value};
     match data_type {
@@ -228,7 +231,7 @@ pub(crate) fn operations_of(data_type: DataType) -> &'static [(&'static str, Arg
     }
 }
 
-/// The names of all operations; `delete` is one in batches alone.
+/// The names of all operations. `delete` is valid only in batches.
 const OPERATIONS: [&str; 12] =
     ["increment", "decrement", "add", "remove", "set", "enable", "disable", "update", "unlock", "fst", "snd", "delete"];
 
@@ -273,7 +276,7 @@ fn elements(argument: &Json<'_>, name: &str) -> Result<Vec<String>, Refusal> {
     Ok(each_once(values.iter().map(|value| value.canonical(number::canonical)).collect()))
 }
 
-/// Sorted, without repetitions: the order in which elements are written must not depend on how they were sent.
+/// Sorts and deduplicates, so that the order of writes does not depend on the order in the request.
 fn each_once(mut texts: Vec<String>) -> Vec<String> {
     texts.sort_unstable();
     texts.dedup();
@@ -315,7 +318,7 @@ fn fields(argument: Json<'_>) -> Result<Vec<(String, DataType, Operation)>, Refu
     fields.into_iter().map(parse).collect()
 }
 
-/// What a field's object says.
+/// Parses the type and operation of one map field.
 fn typed(mut members: Members<'_>) -> Result<(DataType, Operation), Refusal> {
     let data_type = take_type(&mut members)?;
     if !data_type.can_be_field() {
@@ -327,7 +330,7 @@ fn typed(mut members: Members<'_>) -> Result<(DataType, Operation), Refusal> {
     Ok((data_type, parse_one(data_type, members, false)?))
 }
 
-/// An item of a batch: exactly `type`, `key` and one operation.
+/// Parses one item of a batch: an object with `type`, `key` and exactly one operation.
 pub fn keyed(item: Json<'_>) -> Result<(String, DataType, Operation), Refusal> {
     let Json::Object(mut members) = item else {
         return Err(Refusal::BadRequest("expected an object with type, key and exactly one operation".into()));
@@ -336,14 +339,14 @@ pub fn keyed(item: Json<'_>) -> Result<(String, DataType, Operation), Refusal> {
     Ok((name, data_type, Operation::parse(data_type, members, true)?))
 }
 
-/// Takes the members `type` and `key` out of an object.
+/// Removes `type` and `key` from `members`, and returns the validated key name and data type.
 pub fn take_key(members: &mut Members<'_>) -> Result<(String, DataType), Refusal> {
     let data_type = take_type(members)?;
     let name = take_text(members, "key")?.into_owned();
     check_name(&name).map(|()| (name, data_type))
 }
 
-/// Refuses a key's name that is out of bounds.
+/// Rejects a key name that is empty or too long.
 pub fn check_name(name: &str) -> Result<(), Refusal> {
     if (1..=NAME_MAX_BYTES).contains(&name.len()) {
         return Ok(());
@@ -351,12 +354,12 @@ pub fn check_name(name: &str) -> Result<(), Refusal> {
     Err(Refusal::BadKey(format!("a key must be 1 to {NAME_MAX_BYTES} bytes, not {}", name.len())))
 }
 
-/// Takes the member `type` out of an object.
+/// Removes `type` from `members` and parses it as a data type.
 pub fn take_type(members: &mut Members<'_>) -> Result<DataType, Refusal> {
     type_of_name(&take_text(members, "type")?)
 }
 
-/// Takes a member out of an object, which must be a text.
+/// Removes the member `name` and returns its value. Fails if it is missing or not a string.
 pub fn take_text<'j>(members: &mut Members<'j>, name: &str) -> Result<Cow<'j, str>, Refusal> {
     match members.iter().position(|(member, _)| member == name).map(|index| members.remove(index)) {
         Some((_, Json::Text(text))) => Ok(text),
@@ -365,7 +368,7 @@ pub fn take_text<'j>(members: &mut Members<'j>, name: &str) -> Result<Cow<'j, st
     }
 }
 
-/// The type of a name in a request.
+/// Parses a data type's name. The error lists the valid names.
 pub fn type_of_name(name: &str) -> Result<DataType, Refusal> {
     DataType::from_name(name).ok_or_else(|| {
         let known: Vec<&str> = DataType::ALL.into_iter().map(DataType::name).collect();
@@ -379,8 +382,8 @@ mod tests {
     use crate::values::json;
 
     fn parse(data_type: DataType, operation: &str) -> Result<Operation, Refusal> {
-        let Json::Object(members) = json::read(operation).expect("the test gives JSON") else {
-            panic!("the test gives an object");
+        let Json::Object(members) = json::read(operation).expect("test input is valid JSON") else {
+            panic!("test input must be an object");
         };
         Operation::parse(data_type, members, false)
     }
@@ -389,7 +392,7 @@ mod tests {
         result.map_or_else(|refusal| refusal.status_and_code().1, |_| "ok")
     }
 
-    /// An operation of each name, with an argument that some type takes.
+    /// Every operation name, with an argument that is valid for at least one type.
     const OPERATIONS: [(&str, &str); 12] = [
         ("increment", "1"),
         ("decrement", "1"),
@@ -429,7 +432,7 @@ mod tests {
         for data_type in DataType::ALL {
             for (name, argument) in OPERATIONS {
                 let expected = match name {
-                    // Known only in a batch.
+                    // `delete` is an operation only within a batch.
                     "delete" => "bad_request",
                     _ if has(data_type).contains(&name) => "ok",
                     _ => "wrong_operation",
@@ -505,7 +508,7 @@ mod tests {
                 r#"the field "a": the field "c": a gset has no operation set"#,
             ),
         ] {
-            let message = parse(data_type, operation).expect_err("it is wrong").message();
+            let message = parse(data_type, operation).expect_err("the operation is invalid").message();
             assert!(message.contains(part), "{message}");
         }
     }
@@ -568,13 +571,13 @@ mod tests {
 
     #[test]
     fn a_payload_takes_at_most_64_kib_in_canonical_form() {
-        // Two bytes are the quotes.
+        // The size includes the two quotes.
         let text = |bytes: usize| format!("\"{}\"", "x".repeat(bytes - 2));
         let half = PAYLOAD_MAX_BYTES / 2;
         for (data_type, operation, expected) in [
             (DataType::LwwRegister, format!(r#"{{"set": {} }}"#, text(PAYLOAD_MAX_BYTES)), "ok"),
             (DataType::LwwRegister, format!(r#"{{"set":{}}}"#, text(PAYLOAD_MAX_BYTES + 1)), "payload_too_large"),
-            // 65,536 escapes of six bytes each stand for one byte each.
+            // Each six-byte escape counts as the single byte that it decodes to.
             (DataType::MvRegister, format!(r#"{{"set":"{}"}}"#, r"\u0078".repeat(PAYLOAD_MAX_BYTES - 2)), "ok"),
             (DataType::OrSet, format!(r#"{{"add":[{},{}]}}"#, text(half), text(half - 1)), "ok"),
             (DataType::OrSet, format!(r#"{{"add":[{0},{0},{0}]}}"#, text(half)), "ok"),
@@ -618,7 +621,11 @@ mod tests {
         ] {
             assert_eq!(code(parse(data_type, operation)), "bad_request", "{operation}");
         }
-        assert_eq!(code(parse(DataType::RwSet, r#"{"remove":[1],"expires_in":1}"#)), "ok", "its removals are entries");
+        assert_eq!(
+            code(parse(DataType::RwSet, r#"{"remove":[1],"expires_in":1}"#)),
+            "ok",
+            "rwset removals are entries"
+        );
         assert_eq!(code(parse(DataType::OrSet, r#"{"expires_in":1}"#)), "bad_request", "an operation is needed");
     }
 

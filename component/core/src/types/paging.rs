@@ -1,7 +1,7 @@
-//! Renders sets and maps as JSON, a bounded number of bytes at a time.
+//! Renders sets and maps as JSON, in pages of bounded size.
 //!
-//! A page holds whole *items*: set elements, and the other leaves of a map. Items come in the order
-//! of their cells and elements, so a position stays valid while the value changes.
+//! A page holds whole *items*: set elements, or non-set fields of a map. Items are ordered by cell
+//! and element, so a position stays valid while the value changes.
 
 use std::hash::{DefaultHasher, Hasher};
 use std::rc::Rc;
@@ -13,39 +13,39 @@ use crate::values::cell::{Cell, DataType};
 use crate::values::json;
 use crate::values::payload::as_text;
 
-/// How much of an element a position holds, since it must fit into a URL.
+/// Maximum length of the element prefix in a position, which has to fit in a URL.
 pub const ELEMENT_PREFIX_BYTES: usize = 512;
 
-/// The first item of a page.
+/// Identifies the item at which a page starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Position {
-    /// The fields from the root of a map to the item.
+    /// The field names from the map's root to the item. Empty if the key is not a map.
     pub path: Vec<Rc<str>>,
-    /// The type of the item, or of its set.
+    /// The data type of the item, or of the set that contains it.
     pub leaf: DataType,
-    /// In a set, the beginning of the element.
+    /// For a set, the first `ELEMENT_PREFIX_BYTES` of the element. Otherwise empty.
     pub element: Vec<u8>,
-    /// The hash of the element, if `element` is not all of it.
+    /// Hash of the full element, present only if `element` is truncated.
     pub digest: Option<u64>,
 }
 
-/// Which items to render.
+/// Selects the items to render on one page.
 #[derive(Clone, Copy, Debug)]
 pub struct Window<'a> {
-    /// Of a map, only these fields, which must be sorted.
+    /// If set, only these map fields are rendered. Must be sorted.
     pub fields: Option<&'a [String]>,
-    /// `None` for the first page.
+    /// Where the page starts, or `None` for the first page.
     pub from: Option<&'a Position>,
-    /// The page ends before the item that would take it beyond this, but has at least one.
+    /// Size limit of the page. The first item is always included, even if it exceeds the limit.
     pub max_bytes: usize,
 }
 
-/// A value, or a part of it.
+/// One rendered page of a value.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Page {
-    /// `None` if the window has nothing.
+    /// The page as JSON, or `None` if the window contains no items.
     pub json: Option<String>,
-    /// Where the next page begins, if there is one.
+    /// Where the next page starts, or `None` if this is the last page.
     pub next: Option<Position>,
 }
 
@@ -56,7 +56,7 @@ impl Position {
         Self { path: cell.path.clone(), leaf: cell.leaf, element: prefix.to_vec(), digest }
     }
 
-    /// The lower bound of the elements that are still to be read in the set at this position.
+    /// Returns the element (or prefix) of `set` from which reading resumes.
     fn least_element<'a>(&'a self, store: &'a Store, set: CellRef) -> Result<&'a [u8], Refusal> {
         let Some(wanted) = self.digest else { return Ok(&self.element) };
         let similar = store.entries_with(set, &self.element).map(|entry| self.leaf.element(store.payload(entry)));
@@ -64,7 +64,8 @@ impl Position {
         if similar.peek().is_none() {
             return Ok(&self.element);
         }
-        // Without that element it is unknown which of the similar ones were read already.
+        // If the element was removed, there is no way to know which elements with the same prefix
+        // were already returned.
         similar.find(|element| digest(element) == wanted).ok_or_else(|| {
             Refusal::BadRequest(
                 "the element at which this page starts was removed; read the key again from the first page".into(),
@@ -79,13 +80,13 @@ fn digest(element: &[u8]) -> u64 {
     hasher.finish()
 }
 
-/// Renders the beginning of a key's value.
+/// Renders the first page of a key's value.
 pub fn read_first(store: &Store, name: &str, key_type: DataType, max_bytes: usize) -> Page {
     let window = Window { fields: None, from: None, max_bytes };
     read(store, name, key_type, window).expect("only a position can be rejected")
 }
 
-/// Renders a window of a key's value. A key that is neither a set nor a map is a single item.
+/// Renders one page of a key's value. A key that is neither a set nor a map is a single item.
 pub fn read(store: &Store, name: &str, key_type: DataType, window: Window<'_>) -> Result<Page, Refusal> {
     let mut text = String::new();
     let mut writer = Writer::new(store, &mut text, window.max_bytes);
@@ -107,8 +108,8 @@ pub fn read(store: &Store, name: &str, key_type: DataType, window: Window<'_>) -
     Ok(Page { json: exists.then_some(text), next })
 }
 
-/// Appends the map that these cells form below the first `depth` fields of their paths. Returns
-/// false, and appends nothing, if none of them is visible.
+/// Appends `cells` to `json` as a map, omitting the first `depth` fields of each path. Returns
+/// false, and appends nothing, if no cell is visible.
 pub(super) fn render_map<'s>(
     store: &'s Store,
     cells: impl Iterator<Item = (&'s Cell, CellRef)>,
@@ -122,10 +123,10 @@ struct Writer<'a> {
     store: &'a Store,
     json: &'a mut String,
     max_bytes: usize,
-    /// The set in which the page begins, and the lower bound of its elements.
+    /// If the page starts within a set: that set and the element from which to resume.
     resumed: Option<(CellRef, &'a [u8])>,
     has_item: bool,
-    /// The item that did not fit.
+    /// The first item that did not fit on the page.
     next: Option<Position>,
 }
 
@@ -134,7 +135,8 @@ impl<'a> Writer<'a> {
         Self { store, json, max_bytes, resumed: None, has_item: false, next: None }
     }
 
-    /// Cells are sorted by path, so the nesting follows from each path and the one before it.
+    /// Appends `cells` as a map and returns whether any was visible. Cells are sorted by path, so
+    /// comparing each path with the previous one determines the nesting.
     fn push_map<'c>(&mut self, cells: impl Iterator<Item = (&'c Cell, CellRef)>, depth: usize) -> bool {
         let mut open: &[Rc<str>] = &[];
         for (cell, found) in map::leaves(cells) {
@@ -154,12 +156,13 @@ impl<'a> Writer<'a> {
         !open.is_empty()
     }
 
-    /// Moves from within the field at `open` to within the field at `path`.
+    /// Emits the braces and field names that lead from the currently open path to `path`.
     fn open_field(&mut self, open: &[Rc<str>], path: &[Rc<str>]) {
         let shared = open.iter().zip(path).take_while(|(one, other)| one == other).count();
         let is_sibling = shared < open.len();
         if is_sibling {
-            // Each field is an object, and so is each nested map between two fields.
+            // Each path level has two JSON objects to close: the field and its nested map. The
+            // shared parent map stays open.
             self.close(2 * (open.len() - shared) - 1);
         }
         self.json.push(if open.is_empty() { '{' } else { ',' });
@@ -176,7 +179,8 @@ impl<'a> Writer<'a> {
         self.json.extend(std::iter::repeat_n('}', objects));
     }
 
-    /// Appends the value of a cell. After false the caller discards what was appended.
+    /// Appends the value of a cell. If this returns false, the caller must discard the appended
+    /// text.
     fn push_leaf(&mut self, cell: &Cell, found: CellRef) -> bool {
         if !cell.leaf.is_set() {
             return leaf::read(self.store, found, cell.leaf, self.json) && self.admit(cell, &[], 0);
@@ -199,7 +203,8 @@ impl<'a> Writer<'a> {
         !is_empty || (self.next.is_none() && self.admit(cell, &[], 0))
     }
 
-    /// Whether an item fits, of which `bytes` are still to be appended. If not, it is the next.
+    /// Returns whether an item that needs `bytes` more bytes fits on the page. If not, records it
+    /// as the start of the next page.
     fn admit(&mut self, cell: &Cell, element: &[u8], bytes: usize) -> bool {
         let closing = 2 * cell.path.len() + usize::from(bytes > 0);
         if std::mem::replace(&mut self.has_item, true) && self.json.len() + bytes + closing > self.max_bytes {
@@ -209,7 +214,7 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Appends the map as JSON; false if it has no leaf.
+/// Appends an entire map to `json`. Returns false if it has no visible field.
 pub fn read_map(store: &Store, name: &str, key_type: DataType, json: &mut String) -> bool {
     render_map(store, store.cells_of_key(name, key_type), 0, json)
 }

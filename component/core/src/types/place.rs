@@ -1,4 +1,5 @@
-//! A value that a view reads: a key, or one field of a map. It can be measured before it is read.
+//! A reference to a value that a view reads: a whole key or one map field. Its size can be
+//! estimated before it is rendered, so that views can enforce their memory limit.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -7,29 +8,29 @@ use super::{leaf, map, paging};
 use crate::store::{CellRef, Store};
 use crate::values::cell::{Cell, DataType};
 
-/// The most that a field takes in JSON beside its name and its entries: its type and punctuation.
+/// Upper bound on the JSON overhead of one field (type name and punctuation), in bytes.
 const FIELD_BYTES: usize = 24;
 
-/// The cell of a value. For a map it is the lower end of the map's cells.
+/// Identifies a value by its cell. For a map, the cell is the lower bound of the map's cells.
 pub struct Place(Cell);
 
 impl Place {
-    /// A whole key.
+    /// Creates a reference to a whole key.
     pub fn key(name: &str, key_type: DataType) -> Self {
         Self(Cell::of_key(name, key_type))
     }
 
-    /// The value of this type under a field of a map or pair.
+    /// Creates a reference to the value of type `leaf` in one field of a map or pair.
     pub fn field(name: &str, key_type: DataType, field: &Rc<str>, leaf: DataType) -> Self {
         Self(Cell { path: vec![Rc::clone(field)], leaf, ..Cell::of_key(name, key_type) })
     }
 
-    /// Whether the value is a map or a pair.
+    /// Returns whether the value is a map or a pair.
     pub fn has_fields(&self) -> bool {
         self.0.leaf.has_fields()
     }
 
-    /// The cells of a map, or of some of its fields.
+    /// Returns the cells of the map, restricted to `fields` if given.
     fn cells<'s>(
         &'s self,
         store: &'s Store,
@@ -43,7 +44,7 @@ impl Place {
         cells.filter(|(cell, _)| cell.path.len() > path.len())
     }
 
-    /// Whether it exists for reads.
+    /// Returns whether the value exists and has not expired.
     pub fn exists(&self, store: &Store) -> bool {
         match self.has_fields() {
             true => self.cells(store, None).any(|(_, found)| store.is_visible(found)),
@@ -51,7 +52,7 @@ impl Place {
         }
     }
 
-    /// About the length of what [`Self::read`] appends. It allocates nothing for the value.
+    /// Estimates the number of bytes that [`Self::read`] would append, without rendering the value.
     pub fn json_bytes(&self, store: &Store, fields: Option<&BTreeSet<String>>) -> usize {
         let of_cell = |found| store.entries(found).map(|entry| store.payload(entry).len() + 1).sum::<usize>();
         if !self.has_fields() {
@@ -61,7 +62,8 @@ impl Place {
         cells.map(|(cell, found)| FIELD_BYTES + cell.text_bytes() - cell.name.len() + of_cell(found)).sum()
     }
 
-    /// Appends the value as JSON, of a map only `fields` if given. Returns whether it exists.
+    /// Appends the value to `json`, restricting a map to `fields` if given. Returns whether the
+    /// value exists.
     pub fn read(&self, store: &Store, fields: Option<&BTreeSet<String>>, json: &mut String) -> bool {
         if !self.has_fields() {
             return store.find_value(&self.0).is_some_and(|found| leaf::read(store, found, self.0.leaf, json));

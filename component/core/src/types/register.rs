@@ -1,6 +1,7 @@
-//! Registers: a write replaces what it saw. Of concurrent writes the multi-value register keeps all, the other reads the
-//! one with the greatest hybrid logical clock. A register that is set once refuses a second value; of concurrent first ones all
-//! replicas read the one with the least clock.
+//! Registers. A write replaces the entries that it has seen, and the types differ in how they
+//! resolve concurrent writes. `mvregister` returns all of them, and `lwwregister` the one with the
+//! latest hybrid logical timestamp. The write-once `ivar` returns the earliest, and rejects later
+//! writes of a different value.
 
 use crate::ids::clock::Stamp;
 use crate::refusal::Refusal;
@@ -8,7 +9,7 @@ use crate::store::{CellRef, EntryRef, Store, Write};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::as_text;
 
-/// Writes a value (canonical JSON) in place of all that is there.
+/// Replaces all entries of the register with `value`, which is canonical JSON.
 pub fn set(write: &mut Write<'_>, cell: &Cell, value: &str, stamp: Stamp) -> Result<(), Refusal> {
     write.drop_cell(cell);
     match cell.leaf {
@@ -18,8 +19,8 @@ pub fn set(write: &mut Write<'_>, cell: &Cell, value: &str, stamp: Stamp) -> Res
     Ok(())
 }
 
-/// Writes the first value. Another one is refused; the same again changes nothing, so that a request may be repeated, but for `renews`:
-/// it is written again.
+/// Sets a write-once register (`ivar`). Fails if it already has a different value. Setting the same
+/// value again is a no-op, unless `renews` is set, which rewrites it under a new dot.
 pub fn claim(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool, stamp: Stamp) -> Result<(), Refusal> {
     let Some(found) = write.store().find(cell).filter(|found| write.store().is_visible(*found)) else {
         return Ok(write.put(cell, &[&stamp.to_bytes(), value.as_bytes()].concat())?);
@@ -38,7 +39,7 @@ pub fn claim(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool, stam
     Ok(())
 }
 
-/// Appends the value with the least clock; of equal clocks, that of the least writer.
+/// Appends the value with the earliest timestamp to `json`. The lowest writer id breaks ties.
 pub fn read_first(store: &Store, cell: CellRef, json: &mut String) {
     json.push_str(as_text(&first(store, cell)[Stamp::BYTES..]));
 }
@@ -47,21 +48,21 @@ fn first(store: &Store, cell: CellRef) -> &[u8] {
     store.payload(winning_claim(store, cell).expect("the caller has checked that the cell is visible"))
 }
 
-/// The entry that an `ivar` reads as; `None` if all its claims have expired.
+/// Returns the entry that holds an `ivar`'s value, or `None` if all of its entries have expired.
 pub fn winning_claim(store: &Store, cell: CellRef) -> Option<EntryRef> {
     let order = |entry: &_| (&store.payload(*entry)[..Stamp::BYTES], store.dot(*entry));
     store.visible(cell).min_by_key(order)
 }
 
-/// Appends the value with the greatest clock; of equal clocks, that of the greatest writer.
+/// Appends the value with the latest timestamp to `json`. The highest writer id breaks ties.
 pub fn read_last(store: &Store, cell: CellRef, json: &mut String) {
-    // The clock is big-endian, so clocks compare as bytes.
+    // Timestamps are stored big-endian, so they can be compared as bytes.
     let order = |entry: &_| (&store.payload(*entry)[..Stamp::BYTES], store.dot(*entry));
-    let last = store.visible(cell).max_by_key(order).expect("a cell that is found has an entry");
+    let last = store.visible(cell).max_by_key(order).expect("a visible cell has an entry");
     json.push_str(as_text(&store.payload(last)[Stamp::BYTES..]));
 }
 
-/// Appends all values as an array.
+/// Appends all distinct concurrent values to `json`, as a sorted array.
 pub fn read_all(store: &Store, cell: CellRef, json: &mut String) {
     let mut values: Vec<&str> = store.visible(cell).map(|entry| as_text(store.payload(entry))).collect();
     values.sort_unstable();
@@ -105,8 +106,8 @@ mod tests {
         right.stamp = Stamp(999);
         right.run(DataType::LwwRegister, r#"{"set":"earlier"}"#).unwrap();
         assert_eq!(Site::agree(&mut left, &mut right, DataType::LwwRegister).as_deref(), Some(r#""later""#));
-        assert_eq!(left.store.entry_count(), 2, "what is concurrent stays until it is replaced");
-        // A write replaces all that it saw, whatever the clocks.
+        assert_eq!(left.store.entry_count(), 2, "concurrent values stay until replaced");
+        // A write replaces every value that it has seen, even those with later timestamps.
         right.stamp = Stamp(1);
         right.run(DataType::LwwRegister, r#"{"set":"new"}"#).unwrap();
         assert_eq!(Site::agree(&mut left, &mut right, DataType::LwwRegister).as_deref(), Some(r#""new""#));

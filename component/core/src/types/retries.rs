@@ -1,9 +1,9 @@
-//! Merges the attempts of a write that several replicas have applied under one idempotency key.
+//! Deduplicates a write that several replicas applied under the same idempotency key.
 //!
-//! The attempts are treated as copies of one write, so what is removed from one is removed from
-//! all. Values need nothing else, because equal entries read as one. Of the copies of an increment
-//! all but one are cancelled by a *repeat* (`store/repeats.rs`). Every decision here is a function
-//! of the replicated state, so replicas that decide concurrently agree.
+//! The attempts are treated as copies of one write, so removing one copy removes all of them.
+//! Non-counter values need nothing more, because equal entries read as one value. For an increment,
+//! all copies but one are cancelled by a *repeat* entry (`store/repeats.rs`). Every decision
+//! depends only on the replicated state, so replicas that decide concurrently agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -19,29 +19,29 @@ use crate::values::payload::baseline::Baseline;
 use crate::values::payload::expiry::{Expiry, of_target, target_of};
 use crate::values::payload::request::{Effect, Overwritten, Recorded, Skipped};
 
-/// Clocks may be wrong about the order of attempts that are this close.
+/// Attempts that are closer than this may be misordered by clock skew.
 const SIMULTANEOUS_MS: u64 = 2_000;
 
-/// One replica's execution of a request.
+/// One replica's execution of a request that has an idempotency key.
 struct Attempt {
-    /// The dot of its idempotency record, which is the last that it made.
+    /// The dot of the attempt's idempotency record, which is the last dot that it created.
     record: Dot,
-    /// What it wrote.
+    /// Summary of the entries and increments that the attempt wrote.
     effect: Effect,
     stamp: Stamp,
 }
 
-/// The attempts of one request, at least two, earliest first.
+/// Two or more attempts of the same request, earliest first.
 pub struct Retried(Vec<Attempt>);
 
-/// A cell and, in a set, an element.
+/// Identifies an item by its cell and, for a set, its element.
 type ItemRef<'s> = (Cell, &'s [u8]);
 
-/// A copy of an increment that must stop counting.
+/// A duplicate increment that must be subtracted from its counter.
 pub struct Cancellation {
     counter: Cell,
     repeat: Baseline,
-    /// Whether another copy was deleted, so that none counts.
+    /// Whether another copy of the increment was deleted, in which case no copy may count.
     is_deleted: bool,
 }
 
@@ -49,7 +49,7 @@ pub struct Cancellation {
 enum Fate {
     Counting,
     Cancelled,
-    /// Its writer's total is part of a sum, where it can no longer be cancelled.
+    /// The increment has been folded into a sum and can no longer be cancelled.
     Folded,
     Deleted,
 }
@@ -59,15 +59,15 @@ impl Attempt {
         self.record.seq.0.saturating_sub(self.effect.0)
     }
 
-    /// Its live entries, without the record.
+    /// Returns the attempt's live entries, excluding its idempotency record.
     fn entries<'s>(&self, store: &'s Store) -> impl Iterator<Item = EntryRef> + use<'s> {
         let record = self.record;
         store.entries_within(record.writer, self.first_seq(), record.seq.0).filter(move |it| store.dot(*it) != record)
     }
 
-    /// Whether it has made an entry for an item that `other` has written. It has not if it found
-    /// the value in place. Records of older formats do not say so, but show how many entries were
-    /// made.
+    /// Returns whether this attempt created an entry for an item that `other` wrote. It did not if
+    /// the value was already present. Older record formats do not list skipped items, so the entry
+    /// counts are compared instead.
     fn has_written(&self, (cell, element): &ItemRef<'_>, other: &Self, is_later: bool) -> bool {
         match self.record.writer.has_generations() {
             _ if !may_skip(cell.leaf) => true,
@@ -76,13 +76,14 @@ impl Attempt {
         }
     }
 
-    /// The names under which another request would list this attempt's entries in an item.
+    /// Returns the range of identifiers under which another request's record would list this
+    /// attempt's entries as overwritten.
     fn dots_in(&self, (cell, element): &ItemRef<'_>) -> RangeInclusive<Overwritten> {
         let entry = |seq| Overwritten::new(cell, element, Dot { seq: Seq(seq), ..self.record });
         entry(self.first_seq())..=entry(self.record.seq.0)
     }
 
-    /// Whether it arrived after its writer was folded, so that no sum includes it.
+    /// Returns whether the attempt arrived after its writer was folded, so that no sum includes it.
     fn is_late(&self, store: &Store) -> bool {
         store.ledger().tails.of(self.record.writer).is_some_and(|last| last < self.record.seq.0)
     }
@@ -106,7 +107,7 @@ fn fate(store: &Store, counter: &Cell, increment: Dot) -> Fate {
     }
 }
 
-/// The item that an entry belongs to, and whether the entry is a statement of its deadline.
+/// Returns the item that `entry` belongs to, and whether it is an expiry entry.
 fn item_of(store: &Store, entry: EntryRef) -> (ItemRef<'_>, bool) {
     let (cell, payload) = (store.cell_of(entry), store.payload(entry));
     match (cell.leaf == DataType::Expiry).then(|| of_target(target_of(payload))).flatten() {
@@ -115,15 +116,16 @@ fn item_of(store: &Store, entry: EntryRef) -> (ItemRef<'_>, bool) {
     }
 }
 
-/// Whether a write to this type makes no entry if the value is already there.
+/// Returns whether a write to this type creates no entry when the value is already present.
 fn may_skip(leaf: DataType) -> bool {
     use DataType::{Catalog, GSet, IVar, MaxRegister, MinRegister, TwoPSet};
     matches!(leaf, GSet | TwoPSet | MaxRegister | MinRegister | IVar | Catalog)
 }
 
 impl Retried {
-    /// The requests that need attention. Their stale entries are removed: like the collection of
-    /// expired entries, that makes no dot and needs no frame.
+    /// Returns the retried requests that need to be re-evaluated, after removing their stale
+    /// entries. Like garbage collection of expired entries, the removal creates no dot and sends no
+    /// frame.
     pub fn take_due(store: &mut Store) -> Vec<(String, Self)> {
         let keys = store.take_retried_keys().into_iter();
         let due: Vec<_> =
@@ -139,7 +141,7 @@ impl Retried {
         due
     }
 
-    /// The requests with this key that were applied more than once.
+    /// Returns the requests with idempotency key `key` that were applied more than once.
     pub fn all(store: &Store, key: &str) -> Vec<Self> {
         let mut requests: Vec<(String, Vec<Attempt>)> = Vec::new();
         for ((stamp, record), Recorded(_, digest, effect)) in once::recorded(store, key) {
@@ -161,10 +163,10 @@ impl Retried {
         (self.0[0].stamp, self.0[0].record)
     }
 
-    /// Whether `attempt` has lost its value only because an older request was retried after it, so
-    /// that `copy` must stay. Two writes can be retried in the opposite order, and must not then
-    /// remove each other. A much later copy is part of such a cycle only if it has overwritten the
-    /// older request in turn.
+    /// Returns whether `attempt` lost its value only to the late retry of an older request, in
+    /// which case `copy` must be kept. Otherwise two writes that are retried in opposite order
+    /// would remove each other. A much later `copy` is part of such a cycle only if it also
+    /// overwrote the older request.
     fn was_reordered(&self, store: &Store, attempt: &Attempt, copy: &Attempt, item: &ItemRef<'_>) -> bool {
         let is_later = copy.stamp.time().since_ms(attempt.stamp.time()) > SIMULTANEOUS_MS;
         let has_overwritten = |other: &RetriedRequest| {
@@ -175,7 +177,7 @@ impl Retried {
         others.any(|other| other.first < self.first() && (!is_later || has_overwritten(other)))
     }
 
-    /// The values whose counterpart in another attempt has been removed or overwritten.
+    /// Returns the dots of values whose copy in another attempt has been removed or overwritten.
     fn stale_values(&self, store: &Store) -> DotSet {
         let values = |attempt: &Attempt| {
             let items = attempt.entries(store).map(|entry| (item_of(store, entry), store.dot(entry)));
@@ -200,9 +202,9 @@ impl Retried {
         stale
     }
 
-    /// The statements that must not apply any more, as far as no entry depends on them: those whose
-    /// value is gone, and those with which a retry would override a TTL set after the first
-    /// attempt.
+    /// Returns the dots of expiry entries that should be removed: those whose value is gone, and
+    /// those with which a retry would override a TTL set after the first attempt. Entries that
+    /// other entries depend on are excluded.
     fn stale_statements(&self, store: &Store) -> DotSet {
         let stated = |attempt: &Attempt| {
             let items = attempt.entries(store).map(|entry| item_of(store, entry));
@@ -215,7 +217,8 @@ impl Retried {
                 let ((cell, element), true) = item_of(store, entry) else { continue };
                 let item = store.item(&cell, element);
                 let own = Expiry::of_payload(store.payload(entry));
-                // The retry may have replaced an extension of the TTL that would apply without it.
+                // The retry may have replaced a TTL extension, so falling back to the older TTL
+                // would expire the item too early.
                 let may_be_outdated = item
                     .ttl_before(own.stamp)
                     .is_some_and(|it| it.stamp < attempt.effect.replaced_ttl() && it.ends_before(own));
@@ -223,7 +226,8 @@ impl Retried {
                     let is_between = self.0[0].stamp < other.stamp && other.stamp < own.stamp;
                     is_between && own.stamp.time() < other.at && !may_be_outdated
                 };
-                // Otherwise whoever replaced the value did not know the TTL, which then still applies.
+                // If every attempt still has its expiry entry, the value was replaced without
+                // knowledge of the TTL, which then still applies.
                 let was_seen = !stated.iter().all(|items| items.contains(&(cell.clone(), element)));
                 if item.is_dispensable(entry, own.stamp == attempt.stamp, was_seen, overrules) {
                     stale.insert(store.dot(entry));
@@ -233,14 +237,16 @@ impl Retried {
         stale
     }
 
-    /// The attempts, starting with the one whose increments should count.
+    /// Returns the attempts in order of precedence. The increments of the first one count.
     fn by_precedence(&self, store: &Store) -> Vec<&Attempt> {
         let mut attempts: Vec<&Attempt> = self.0.iter().collect();
         if self.has_generations() {
-            // The oldest writer is folded first, and a folded increment cannot be cancelled.
+            // Prefer the oldest writer: it is folded first, and a folded increment cannot be
+            // cancelled.
             attempts.sort_by_key(|it| (it.is_late(store), it.record.writer.rank()));
         } else {
-            // Older members decide too, and keep the earliest attempt that was made online.
+            // Match the choice of older members, which keep the earliest attempt that was made
+            // online.
             let is_folded =
                 |it: &Attempt| it.increments().any(|(cell, added)| fate(store, &cell, added.up_to) == Fate::Folded);
             attempts.sort_by_key(|it| (it.is_late(store), !is_folded(it), it.record.writer.is_offline()));
@@ -252,7 +258,7 @@ impl Retried {
         self.0.iter().all(|attempt| attempt.record.writer.has_generations())
     }
 
-    /// The copies of increments that count but should not.
+    /// Returns the duplicate increments that still count and must be cancelled.
     pub fn cancellations(&self, store: &Store) -> Vec<Cancellation> {
         let mut by_counter: BTreeMap<Cell, Vec<(Cell, Baseline, Fate)>> = BTreeMap::new();
         for attempt in self.by_precedence(store) {
@@ -274,8 +280,9 @@ impl Retried {
         all
     }
 
-    /// The records to drop after the cancellations, because the same decision could not be made
-    /// again later: folding forgets which attempts were late, and older members expect it.
+    /// Returns the idempotency records to remove once the cancellations are written. Keeping them
+    /// could lead to a different decision later, because folding forgets which attempts were late.
+    /// Older members also expect their removal.
     pub fn settled_records(&self, store: &Store) -> Vec<Dot> {
         let others = self.by_precedence(store).into_iter().skip(1);
         others.filter(|it| !self.has_generations() || it.is_late(store)).map(|it| it.record).collect()
@@ -283,30 +290,33 @@ impl Retried {
 }
 
 impl Cancellation {
-    /// Whether it keeps a deleted amount from showing.
+    /// Returns whether the increment was deleted, so that reads show a wrong value until it is
+    /// cancelled.
     pub fn is_urgent(&self) -> bool {
         self.is_deleted
     }
 
-    /// The writer whose increment it cancels.
+    /// Returns the writer of the increment to cancel.
     pub fn writer(&self) -> WriterId {
         self.repeat.up_to.writer
     }
 
-    /// Writes the repeat. Several replicas may do so concurrently.
+    /// Writes the repeat entry that cancels the increment. Several replicas may safely do so
+    /// concurrently.
     pub fn write(&self, write: &mut Write<'_>) -> Result<(), Refusal> {
         let Self { counter, repeat, is_deleted } = self;
         write.put(&counter.repeats(), &repeat.payload())?;
         let (store, writer) = (write.store(), repeat.up_to.writer);
         let is_whole_total = |(entry, total)| store.dot(entry) == repeat.up_to && total == repeat.total;
-        // An expired total waits for collection, with the statement that other totals may need.
+        // Leave an expired total to garbage collection, since other totals may need its expiry
+        // entry.
         let is_visible = store.find(counter).is_some_and(|found| store.is_visible(found));
         if *is_deleted
             && is_visible
             && counter::total_of(store, counter, writer).is_some_and(is_whole_total)
             && store.sums(counter).next().is_none()
         {
-            // Otherwise the deleted key would come back with the value 0.
+            // Remove the total as well, or the deleted key would reappear with the value 0.
             write.drop_total(counter, writer);
             if write.store().find_value(&counter.base()).is_none() {
                 super::expiry::remove(write, counter, &[]);

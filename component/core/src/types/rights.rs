@@ -1,8 +1,10 @@
-//! The rights to decrement a bounded counter, after Balegas et al., *Extending eventually consistent cloud databases for enforcing numeric
-//! invariants* (2015).
+//! Decrement rights for bounded counters. See Balegas et al., *Extending eventually consistent
+//! cloud databases for enforcing numeric invariants* (2015).
 //!
-//! A counter has as many rights as its value. A lease sets some aside for one decrement, which removes it in the same transaction. So
-//! whoever has seen a lease subtracts its amount from then on, as the lease or as the decrement. `replica/leases.rs` takes leases.
+//! A counter has as many rights as its value. A lease reserves some of them for one decrement,
+//! which removes the lease in the same transaction. A replica that has seen a lease therefore
+//! always subtracts its amount, first as the lease and then as the decrement. `replica/leases.rs`
+//! acquires the leases.
 
 use std::collections::BTreeMap;
 
@@ -15,23 +17,24 @@ use crate::time::Timestamp;
 use crate::values::catalog::Catalog;
 use crate::values::cell::{Cell, DataType};
 
-/// The name of a counter, and by how much an operation decrements it.
+/// The rights that one decrement requires: the counter's name and the amount.
 pub type Need = (String, u64);
 
-/// The leases of a counter, without those that have expired with it.
+/// Returns a counter's leases, excluding those taken in a lifetime of the counter that has expired.
 fn leases<'s>(store: &'s Store, name: &str) -> impl Iterator<Item = Lease> + use<'s> {
     let item = store.item(&Cell::of_key(name, DataType::BCounter), &[]);
     store.leases(name).filter(move |lease| !item.lifetime_at(lease.taken).is_some_and(|it| it.has_expired(store.now())))
 }
 
-/// The rights of a counter, less those of some leases.
+/// Returns the counter's value minus the amounts of the leases selected by `counts`.
 fn left(store: &Store, name: &str, counts: impl Fn(&Lease) -> bool) -> i128 {
     let found = store.find_value(&Cell::of_key(name, DataType::BCounter));
     let all = found.and_then(|found| store.visible_count(found)).unwrap_or(0);
     all - leases(store, name).filter(counts).map(|lease| lease.amount).sum::<i128>()
 }
 
-/// The rights whose leases have ended without a word of their holders, whose decrements may still arrive.
+/// Returns the amount held by expired leases. These rights stay locked, because the holder's
+/// decrement may still arrive.
 pub fn locked(store: &Store, name: &str, now: Timestamp) -> i128 {
     leases(store, name).filter(|lease| lease.until < now).map(|lease| lease.amount).sum()
 }
@@ -43,7 +46,7 @@ fn need_of(data_type: DataType, operation: &Operation) -> Option<u64> {
     }
 }
 
-/// The rights that these operations need.
+/// Returns the rights required by each `bcounter` decrement in `operations`.
 pub fn needed_by(operations: &[(String, DataType, Operation)]) -> Vec<Need> {
     let needs = operations
         .iter()
@@ -57,8 +60,9 @@ fn by_counter(needs: &[Need]) -> BTreeMap<&str, i128> {
     sums
 }
 
-/// Refuses needs for which it is no use to wait. `is_own`: the lease belongs to a request that
-/// waits at this replica, which will spend or return it even if it has ended.
+/// Fails if a counter has too few rights, so that waiting for a lease would be pointless. `is_own`
+/// identifies leases of requests pending at this replica, which will be spent or released even if
+/// they have expired.
 pub fn check(store: &Store, needs: &[Need], now: Timestamp, is_own: impl Fn(Dot) -> bool) -> Result<(), Refusal> {
     let is_locked = |lease: &Lease| lease.until < now && !is_own(store.dot(lease.entry));
     for (name, needed) in by_counter(needs) {
@@ -78,23 +82,24 @@ pub fn check(store: &Store, needs: &[Need], now: Timestamp, is_own: impl Fn(Dot)
     Ok(())
 }
 
-/// Whether enough rights are not leased.
+/// Returns whether each counter has enough unleased rights for `needs`.
 pub fn are_free(store: &Store, needs: &[Need]) -> bool {
     by_counter(needs).into_iter().all(|(name, needed)| left(store, name, |_| true) >= needed)
 }
 
-/// Whether the values of these counters cover all their leases.
+/// Returns whether each counter's value is at least the sum of its leases.
 pub fn are_covered(store: &Store, needs: &[Need]) -> bool {
     by_counter(needs).into_keys().all(|name| left(store, name, |_| true) >= 0)
 }
 
-/// Whether they would not even if all later leases gave way. One that has ended never will.
+/// Returns whether the leases in `own` must be released, because a counter would be overcommitted
+/// even if all later leases were. Expired leases are never released, so they always count.
 pub fn must_give_way(store: &Store, needs: &[Need], own: &[Dot], now: Timestamp) -> bool {
     let stays = |lease: &Lease| lease.until < now || Some(&store.dot(lease.entry)) <= own.last();
     by_counter(needs).into_keys().any(|name| left(store, name, stays) < 0)
 }
 
-/// Writes a lease, and gives its dot.
+/// Writes a lease entry and returns its dot.
 pub fn lease(write: &mut Write<'_>, (name, amount): &Need, until: Timestamp) -> Result<Dot, Refusal> {
     let dot = Dot { writer: write.writer(), seq: Seq(write.first() + write.made()) };
     let has_generations = write.store().ttl_format == TtlFormat::Generations;
@@ -103,7 +108,7 @@ pub fn lease(write: &mut Write<'_>, (name, amount): &Need, until: Timestamp) -> 
     Ok(dot)
 }
 
-/// Has the decrements among these operations spend these leases, one each.
+/// Turns each `bcounter` decrement in `operations` into a `Spend` of the corresponding lease.
 pub fn attach(operations: &mut [(String, DataType, Operation)], leases: &[Dot]) {
     let decrements = operations
         .iter_mut()
@@ -114,8 +119,8 @@ pub fn attach(operations: &mut [(String, DataType, Operation)], leases: &[Dot]) 
     }
 }
 
-/// Decrements by the amount of a lease, which is gone if the counter was deleted or unlocked
-/// meanwhile, or has expired.
+/// Removes a lease and decrements the counter by `amount`. Fails if the lease is gone because the
+/// counter was deleted, unlocked or has expired.
 pub fn spend(write: &mut Write<'_>, cell: &Cell, amount: u64, lease: Dot) -> Result<(), Refusal> {
     let store = write.store();
     let entry = leases(store, &cell.name).map(|it| it.entry).find(|entry| store.dot(*entry) == lease);
@@ -123,13 +128,14 @@ pub fn spend(write: &mut Write<'_>, cell: &Cell, amount: u64, lease: Dot) -> Res
     counter::add(write, cell, 0, amount)
 }
 
-/// Frees the locked rights.
+/// Removes the expired leases of a counter, which makes their rights available again.
 pub fn unlock(write: &mut Write<'_>, name: &str, now: Timestamp) {
     let ended: Vec<_> = leases(write.store(), name).filter(|lease| lease.until < now).collect();
     ended.into_iter().for_each(|lease| write.drop_entry(lease.entry));
 }
 
-/// Drops the leases of a counter that is deleted.
+/// Removes all leases of a counter that is being deleted. Rejects a partial deletion with
+/// `dayfly-observed`.
 pub fn delete(write: &mut Write<'_>, name: &str) -> Result<(), Refusal> {
     if write.observed().is_some() {
         let reason = "a bcounter can only be deleted entirely, or later decrements could take it below zero; \

@@ -1,5 +1,7 @@
-//! Sets: an entry an element. Add-wins is the optimised OR-set of Bieniusa et al., *An optimized conflict-free replicated
-//! set* (2012); remove-wins keeps the removals as entries of their own, and in a two-phase set no addition replaces them.
+//! Sets, stored as one entry per element. The add-wins `orset` is the optimized OR-set of Bieniusa
+//! et al., *An optimized conflict-free replicated set* (2012). The remove-wins `rwset` and the
+//! two-phase set also store removals as entries. In a two-phase set, an addition never replaces a
+//! removal.
 
 use std::iter;
 
@@ -9,11 +11,12 @@ use crate::values::cell::{Cell, DataType};
 use crate::values::json;
 use crate::values::payload::as_text;
 
-/// The first byte of an `rwset`'s payload.
+/// Tag bytes that start each payload in an `rwset` or two-phase set.
 const REMOVED: u8 = 0;
 const ADDED: u8 = 1;
 
-/// Adds elements (canonical JSON). `renews`: also those that are there.
+/// Adds `elements`, which are canonical JSON. With `renews`, elements already in a `gset` are
+/// rewritten too, to extend their TTL.
 pub fn add(write: &mut Write<'_>, cell: &Cell, elements: &[String], renews: bool) -> Result<(), Refusal> {
     for element in elements {
         match cell.leaf {
@@ -28,7 +31,8 @@ pub fn add(write: &mut Write<'_>, cell: &Cell, elements: &[String], renews: bool
     Ok(())
 }
 
-/// Removes elements (canonical JSON). One that is not there may be what an earlier version stored with rounded numbers.
+/// Removes `elements`, which are canonical JSON. If an element is absent, its form with rounded
+/// numbers is removed too, since older versions stored numbers that way.
 pub fn remove(write: &mut Write<'_>, cell: &Cell, elements: &[String]) -> Result<(), Refusal> {
     for element in elements {
         let rounded = (!holds(write.store(), cell, element)).then(|| json::rounded(element));
@@ -43,7 +47,7 @@ pub fn remove(write: &mut Write<'_>, cell: &Cell, elements: &[String]) -> Result
     Ok(())
 }
 
-/// Appends the elements as an array.
+/// Appends the set's elements to `json` as an array.
 pub fn read(store: &Store, cell: CellRef, json: &mut String) {
     json.push('[');
     for (index, element) in elements(store, cell, &[]).enumerate() {
@@ -52,7 +56,8 @@ pub fn read(store: &Store, cell: CellRef, json: &mut String) {
     json.push(']');
 }
 
-/// The elements from `least` on, in order, without those of which a removal is left.
+/// Returns the elements in order, starting at `least`. Skips elements that have a live removal
+/// entry.
 pub(super) fn elements<'s>(store: &'s Store, cell: CellRef, least: &[u8]) -> impl Iterator<Item = &'s [u8]> + use<'s> {
     let leaf = store.cell_at(cell).leaf;
     let is_removal = move |payload: &[u8]| leaf.keeps_removals() && payload[0] != ADDED;
@@ -61,7 +66,8 @@ pub(super) fn elements<'s>(store: &'s Store, cell: CellRef, least: &[u8]) -> imp
         loop {
             let first = payloads.next()?;
             let (element, mut is_removed) = (leaf.element(first), is_removal(first));
-            // Concurrent writes of one element leave several entries, which are adjacent.
+            // Concurrent writes of one element leave several adjacent entries. Any removal among
+            // them wins.
             while let Some(other) = payloads.next_if(|other| leaf.element(other) == element) {
                 is_removed |= is_removal(other);
             }
@@ -77,19 +83,20 @@ fn observed(store: &Store, cell: &Cell, element: &str) -> Vec<EntryRef> {
     found.flat_map(|found| store.visible_of_element(found, element.as_bytes())).collect()
 }
 
-/// Whether a set has an element (canonical JSON).
+/// Returns whether the set contains `element`, which is canonical JSON.
 pub fn has(store: &Store, cell: CellRef, leaf: DataType, element: &str) -> bool {
     let mut found = store.visible_of_element(cell, element.as_bytes()).peekable();
     found.peek().is_some() && (!leaf.keeps_removals() || found.all(|entry| store.payload(entry)[0] == ADDED))
 }
 
-/// Whether an element was removed from a two-phase set, which then ignores additions of it.
+/// Returns whether `element` was removed from a two-phase set, which makes later additions no-ops.
 pub fn is_finally_removed(store: &Store, cell: &Cell, element: &str) -> bool {
     cell.leaf == DataType::TwoPSet
         && observed(store, cell, element).iter().any(|entry| store.payload(*entry)[0] == REMOVED)
 }
 
-/// Whether an element was added. (JSON never begins with the byte that marks a removal.)
+/// Returns whether `element` has an entry that adds it. This also works for untagged payloads,
+/// because JSON never starts with the `REMOVED` byte.
 fn holds(store: &Store, cell: &Cell, element: &str) -> bool {
     observed(store, cell, element).into_iter().any(|entry| store.payload(entry)[0] != REMOVED)
 }
@@ -177,7 +184,7 @@ mod tests {
         let (mut left, mut right) = Site::pair(DataType::RwSet, &[]);
         assert!(!left.run(DataType::RwSet, r#"{"remove":["x"]}"#).unwrap().is_empty());
         right.run(DataType::RwSet, r#"{"add":["x"]}"#).unwrap();
-        // The removal is a live entry, so the key exists.
+        // The removal is a live entry, so the key exists and reads as an empty set.
         assert_eq!(Site::agree(&mut left, &mut right, DataType::RwSet).as_deref(), Some("[]"));
     }
 
@@ -245,8 +252,9 @@ mod tests {
     }
 
     proptest! {
-        /// Of one element, added and removed on three sites that never hear of each other in between: after the join an
-        /// orset has it if some site added it last, an rwset if no site removed it last (and some added it).
+        /// Three isolated replicas add and remove one element, then merge. An `orset` contains it
+        /// if any replica's last operation was an add, and an `rwset` if no replica's last
+        /// operation was a remove.
         #[test]
         fn each_set_follows_its_plain_model(steps in prop::collection::vec((0..3_usize, any::<bool>()), 1..12)) {
             for leaf in [DataType::OrSet, DataType::RwSet] {

@@ -1,4 +1,5 @@
-//! A store with a writer of its own, for tests: several sites are replicas without a network.
+//! A minimal replica for unit tests of the data types: a store and a writer id, merged with other
+//! stores directly instead of over a network.
 
 use crate::config::KeyLimits;
 use crate::ids::clock::Stamp;
@@ -15,33 +16,34 @@ use crate::types::{apply, read};
 use crate::values::cell::DataType;
 use crate::values::json::{self, Json};
 
-/// The key that all tests use.
+/// Name of the single key that a test replica reads and writes.
 const NAME: &str = "key";
 
-/// A replica as far as types know one.
+/// A store with a writer id and a manually controlled clock.
 pub struct Site {
-    /// The state.
+    /// The replica's CRDT state.
     pub store: Store,
-    /// What its next write is stamped with.
+    /// Hybrid logical timestamp for the next write.
     pub stamp: Stamp,
-    /// The writer of its dots.
+    /// The writer id under which this replica creates dots.
     pub writer: WriterId,
 }
 
 impl Site {
-    /// An empty one; a greater number makes a greater writer.
+    /// Creates an empty replica with the given writer id.
     pub fn new(writer: u128) -> Self {
         let mut store = Store::new();
         store.removed_totals = RemovedTotals::of(WriterId(writer));
         Self { store, stamp: Stamp(1), writer: WriterId(writer) }
     }
 
-    /// Parses and applies an operation. Gives the dots that it wrote or dropped: none if it wrote nothing.
+    /// Parses and applies a JSON operation. Returns the dots that it created or removed, which are
+    /// empty for a no-op.
     pub fn run(&mut self, data_type: DataType, operation: &str) -> Result<DotSet, Refusal> {
         self.run_observing(data_type, operation, None)
     }
 
-    /// The same, where removals take away no more than was observed.
+    /// Like `run`, but limits removals to the `observed` writes, as `dayfly-observed` does.
     pub fn run_observing(
         &mut self,
         data_type: DataType,
@@ -51,13 +53,14 @@ impl Site {
         self.transact(data_type, operation, observed, None)
     }
 
-    /// Applies an operation as an attempt of a request whose idempotency key is its text.
+    /// Applies an operation with its own JSON text as the idempotency key, so that equal operations
+    /// are attempts of the same request.
     pub fn run_once(&mut self, data_type: DataType, operation: &str) {
         let once = Once { key: operation.into(), digest: 1, is_retry: false };
-        self.transact(data_type, operation, None, Some(once)).expect("the test gives a good operation");
+        self.transact(data_type, operation, None, Some(once)).expect("test operation is valid");
     }
 
-    /// Merges the attempts that the store reports, as a replica does.
+    /// Cancels the duplicate attempts of retried writes, as a real replica does.
     pub fn merge_attempts(&mut self) {
         for (_, retried) in Retried::take_due(&mut self.store) {
             for cancellation in retried.cancellations(&self.store) {
@@ -76,8 +79,8 @@ impl Site {
         observed: Option<&Observed>,
         once: Option<Once>,
     ) -> Result<DotSet, Refusal> {
-        let Json::Object(members) = json::read(operation).expect("the test gives JSON") else {
-            panic!("the test gives an object");
+        let Json::Object(members) = json::read(operation).expect("test input is valid JSON") else {
+            panic!("test input must be an object");
         };
         let operation = Operation::parse(data_type, members, true)?;
         let mut write = Write::begin(&mut self.store, self.writer, usize::MAX).observing(observed);
@@ -91,30 +94,30 @@ impl Site {
         Ok(dots)
     }
 
-    /// Sets its clock, which hides expired entries, and collects them at once.
+    /// Sets the clock and immediately garbage-collects the expired entries.
     pub fn set_time(&mut self, now: Timestamp) {
         self.set_clock(now);
-        // The first collection may leave statements for the second.
+        // Collect twice, because expiry entries may be removed one pass after their values.
         self.store.collect_expired(now);
         self.store.collect_expired(now);
         self.store.assert_sound();
     }
 
-    /// Sets its clock without collecting anything, like a replica that cannot read its inbox.
+    /// Sets the clock without garbage collection, like a replica that cannot read its inbox.
     pub fn set_clock(&mut self, now: Timestamp) {
         self.stamp = self.stamp.max(Stamp::at(now));
         self.store.set_time(now);
     }
 
-    /// The value; `None` if the key does not exist.
+    /// Returns the key's value as JSON, or `None` if the key does not exist.
     pub fn read(&self, data_type: DataType) -> Option<String> {
         let mut json = String::new();
         let exists = read(&self.store, NAME, data_type, &mut json);
-        assert_eq!(exists, !json.is_empty(), "what does not exist appends nothing");
+        assert_eq!(exists, !json.is_empty(), "a missing key appends nothing");
         exists.then_some(json)
     }
 
-    /// Joins all that another site knows.
+    /// Merges the full state of `other` into this replica.
     pub fn take(&mut self, other: &Self) {
         for piece in other.store.walk_down(Range::ALL, None, usize::MAX) {
             self.store.join(&piece.chunk);
@@ -122,18 +125,19 @@ impl Site {
         self.store.assert_sound();
     }
 
-    /// Two sites that have both run the same operations so far.
+    /// Returns two replicas that have both seen `operations`.
     pub fn pair(data_type: DataType, operations: &[&str]) -> (Self, Self) {
         let (mut left, mut right) = (Self::new(1), Self::new(2));
         for operation in operations {
-            left.run(data_type, operation).expect("the test gives a good operation");
+            left.run(data_type, operation).expect("test operation is valid");
         }
         right.take(&left);
         right.stamp = left.stamp;
         (left, right)
     }
 
-    /// Joins two sites, both ways, and gives the value on which they agree.
+    /// Merges two replicas in both directions, asserts that they have converged, and returns their
+    /// value.
     pub fn agree(left: &mut Self, right: &mut Self, data_type: DataType) -> Option<String> {
         left.take(right);
         right.take(left);

@@ -1,4 +1,5 @@
-//! Count, sum, minimum, maximum and top N. Each takes a row back as exactly as it took it in.
+//! Incremental aggregates for views: count, sum, minimum, maximum and top N. Removing a row exactly
+//! reverses the effect of adding it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -8,11 +9,12 @@ use super::query::Function;
 use super::row::{Pointer, Row, elements};
 use crate::values::number::Decimal;
 
-/// Sums are fixed-point numbers, since those of floating-point numbers would depend on the order of the changes.
+/// Sums use fixed-point arithmetic, because floating-point sums would depend on the order of
+/// changes.
 const WHOLE_DIGITS: i64 = 28;
 const PLACES: usize = 18;
 const ONE: i128 = 10_i128.pow(PLACES as u32);
-/// The memory of a group, and of the first node of its tree of numbers.
+/// Estimated memory of one group, and of the first B-tree node that min and max need, in bytes.
 const GROUP_BYTES: usize = 192;
 const NODE_BYTES: usize = 448;
 
@@ -25,12 +27,12 @@ pub struct Aggregate {
 #[derive(Default)]
 struct Group {
     count: i64,
-    /// The sums of the whole parts and of the places after the point.
+    /// The sum of the integer parts, and the sum of the fractional parts scaled by `ONE`.
     sums: [i128; 2],
-    /// How many numbers are too large for these.
+    /// Number of inputs that are too large for the fixed-point sum.
     too_large: i64,
     numbers: Bag<(Decimal, Row)>,
-    /// Its row in the result.
+    /// The group's current output row, if any.
     row: Option<Row>,
 }
 
@@ -40,7 +42,7 @@ impl Aggregate {
     }
 
     pub fn apply(&mut self, delta: Delta, meter: &mut Meter) -> Delta {
-        // Without groups there is a result even of no rows.
+        // An ungrouped aggregate has a result even for empty input, such as a count of 0.
         let mut changed = Vec::from_iter((!self.has_groups && self.groups.is_empty()).then(|| Row::from("")));
         for (row, count) in delta {
             let mut members = elements(&row);
@@ -65,7 +67,7 @@ impl Aggregate {
         })
     }
 
-    /// Replaces the row of a group.
+    /// Recomputes a group's output row and returns the change.
     fn renew(&mut self, name: &Row, meter: &mut Meter) -> Delta {
         let Self { function, has_groups, .. } = *self;
         let group = self.group(name, meter);
@@ -120,12 +122,12 @@ fn decimal([whole, places]: [i128; 2]) -> String {
 
 type Ranked = (Reverse<Decimal>, Row);
 
-/// The rows with the greatest numbers; equal ones in the order of their texts.
+/// The top-N operator, which keeps the rows with the highest numbers. Ties are ordered by row text.
 pub struct Top {
     count: i64,
     by: Pointer,
     best: Bag<Ranked>,
-    /// All others, since any may move up.
+    /// All rows outside the top N. They are kept because any of them may be promoted later.
     rest: Bag<Ranked>,
 }
 
@@ -164,7 +166,7 @@ impl Top {
         Some((last.clone(), -count.min(waiting)))
     }
 
-    /// Moves so many of a row to the best, or back.
+    /// Moves `count` copies of a row from `rest` to `best`, or back if `count` is negative.
     fn promote(&mut self, ranked: Ranked, count: i64, meter: &mut Meter) -> (Row, i64) {
         self.rest.add(ranked.clone(), -count, meter);
         self.best.add(ranked.clone(), count, meter);

@@ -1,4 +1,4 @@
-//! Multisets, and the account of what a view takes.
+//! Multisets of rows, and the accounting of a view's memory and work.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -6,17 +6,19 @@ use std::collections::btree_map::Entry;
 use super::row::Row;
 use crate::store::Store;
 
-/// Rows that come (a positive count) or go. None goes before it has come.
+/// Row changes: a positive count inserts copies of a row, and a negative count removes them. A row
+/// is never removed before it has been inserted.
 pub type Delta = Vec<(Row, i64)>;
 
-/// The memory of an item of a tree, without its text.
+/// Estimated memory overhead of one B-tree item, excluding its text.
 pub const ITEM_BYTES: usize = 48;
 
-/// Definitions are replicated, so a view without bounds would end every replica at once.
+/// Tracks a view's memory and work. The limit matters because definitions are replicated: an
+/// unbounded view would exhaust the memory of every replica at once.
 pub struct Meter {
     pub bytes: usize,
     pub limit_bytes: usize,
-    /// How many rows were worked on. A long one counts as several.
+    /// Number of rows processed so far. A long row counts as several.
     pub work: usize,
 }
 
@@ -28,8 +30,9 @@ impl Meter {
         self.work += 1 + row.len() / 128;
     }
 
-    /// Rejects a value before it is rendered, if its copies could exhaust the memory. `bytes`
-    /// bounds its length, and is only called for a store that could hold such a value.
+    /// Rejects a value before it is rendered, if copies of it could exceed the memory limit.
+    /// `bytes` estimates the value's size, and is called only if the store is large enough to hold
+    /// such a value.
     pub fn admit(&self, store: &Store, bytes: impl FnOnce() -> usize) -> Result<(), TooLarge> {
         let most = self.limit_bytes / 2;
         if store.bytes() > most && bytes() > most { Err(TooLarge) } else { Ok(()) }
@@ -50,7 +53,7 @@ impl Item for Row {
     }
 }
 
-/// A row with the number by which it is ordered.
+/// A row paired with its sort key.
 impl<N: Ord> Item for (N, Row) {
     fn bytes(&self) -> usize {
         ITEM_BYTES + self.1.bytes()
@@ -59,7 +62,7 @@ impl<N: Ord> Item for (N, Row) {
 
 pub struct Bag<T> {
     counts: BTreeMap<T, i64>,
-    /// The sum of the counts.
+    /// Total number of items, including duplicates.
     pub len: i64,
 }
 
@@ -70,13 +73,13 @@ impl<T> Default for Bag<T> {
 }
 
 impl<T: Item> Bag<T> {
-    /// Adds an item so many times, or takes it out.
+    /// Adds `count` copies of `item`, or removes copies if `count` is negative.
     pub fn add(&mut self, item: T, count: i64, meter: &mut Meter) {
         self.len += count;
         match self.counts.entry(item) {
             _ if count == 0 => {}
             Entry::Vacant(entry) => {
-                debug_assert!(count > 0, "no row goes before it has come");
+                debug_assert!(count > 0, "a row was removed before it was inserted");
                 meter.bytes += entry.key().bytes();
                 entry.insert(count);
             }
@@ -89,7 +92,7 @@ impl<T: Item> Bag<T> {
         self.counts.get(item).copied().unwrap_or(0)
     }
 
-    /// Ascending.
+    /// Returns the distinct items and their counts, in ascending order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&T, i64)> {
         self.counts.iter().map(|(item, count)| (item, *count))
     }

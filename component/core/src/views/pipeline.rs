@@ -1,4 +1,5 @@
-//! The steps of a query as incremental operators: each turns the changes of its input into those of its output.
+//! Executes a view's query as a chain of incremental operators. Each operator turns changes to its
+//! input rows into changes to its output rows.
 
 use super::aggregate::{Aggregate, Top};
 use super::bag::{Bag, Delta, Item, Meter, TooLarge};
@@ -7,7 +8,8 @@ use super::row::{Row, RowStep};
 use super::source::Source;
 use crate::store::{Change, Store};
 
-/// The most pairs of a product, and the most bytes of those that one change brings: a call cannot end in their midst.
+/// Limits for a Cartesian product: the total number of pairs, and the bytes of output caused by one
+/// change. They are needed because processing a change cannot be interrupted.
 const PAIRS_MAX: i64 = 1_000_000;
 const DELTA_BYTES_MAX: usize = 16 << 20;
 
@@ -27,7 +29,7 @@ enum Operator {
 struct Combine {
     how: Combination,
     other: Pipeline,
-    /// The rows so far, and those of `other`.
+    /// The current rows of the left input and of `other`.
     sides: [Bag<Row>; 2],
 }
 
@@ -47,7 +49,7 @@ impl Pipeline {
         Self { operators: operators.collect(), source: Source::new(input.clone(), first) }
     }
 
-    /// Gives whether the change concerns it.
+    /// Records a store change, and returns whether it affects any of the pipeline's sources.
     pub fn note(&mut self, change: &Change) -> bool {
         let mut is_concerned = self.source.note(change);
         for operator in &mut self.operators {
@@ -63,7 +65,8 @@ impl Pipeline {
             || self.operators.iter().any(|it| matches!(it, Operator::Combine(combine) if combine.other.is_behind()))
     }
 
-    /// The changes of its result by one item of each source.
+    /// Processes one pending item from each source, and returns the resulting changes to the output
+    /// rows.
     pub fn pull(&mut self, store: &Store, meter: &mut Meter) -> Result<Delta, TooLarge> {
         let mut delta = self.source.pull(store, meter)?;
         meter.check()?;
@@ -83,7 +86,8 @@ impl Pipeline {
         Ok(delta)
     }
 
-    /// Its result by rank, if only filters and maps follow a top.
+    /// Returns the result in rank order if the last stateful operator is a top N, and otherwise
+    /// `None`.
     pub fn ranked(&self) -> Option<Delta> {
         let last = self.operators.iter().rposition(|operator| !matches!(operator, Operator::Row(_)))?;
         let Operator::Top(top) = &self.operators[last] else { return None };
@@ -99,7 +103,8 @@ fn apply(step: &RowStep, delta: Delta) -> Delta {
     delta.into_iter().filter_map(|(row, count)| Some((step.apply(row)?, count))).collect()
 }
 
-/// Gives a change if the row is the first or the last of its kind.
+/// Updates `rows`, and returns a change only if the row's first copy was added or its last copy
+/// removed.
 fn add_distinct(rows: &mut Bag<Row>, row: Row, count: i64, meter: &mut Meter) -> Option<(Row, i64)> {
     let before = rows.count(&row);
     rows.add(row.clone(), count, meter);

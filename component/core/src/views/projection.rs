@@ -1,21 +1,24 @@
-//! Which part of a key's value a view uses, so that the rest is never rendered.
+//! Projection and filter pushdown for views: determines which parts of a value a query uses, so
+//! that the rest is never rendered.
 
 use std::collections::BTreeSet;
 
 use super::row::{Pointer, RowStep};
 
-/// The part of `value` that the first steps of a query use, in rows `{"key","type","value"}`.
+/// The part of `value` that a query's leading steps use, for source rows of the form
+/// `{"key","type","value"}`.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Projection {
-    /// These fields if the value is a map or a pair, and otherwise all of it. With no fields the
-    /// value is not used at all.
+    /// Only these fields of a map or pair, or the whole value for other types. If the set is empty,
+    /// the value is not used at all.
     Fields(BTreeSet<String>),
     Whole,
 }
 
 impl Projection {
     pub fn of(steps: &[RowStep]) -> Self {
-        // Up to the first step that replaces the row. Without one the row itself is the result.
+        // Only steps up to the first `Map` or `Pick` see the source row. If there is no such step,
+        // the whole row is the result.
         let Some(last) = steps.iter().position(|step| !matches!(step, RowStep::Filter(_))) else { return Self::Whole };
         let mut fields = BTreeSet::new();
         for pointer in steps[..=last].iter().flat_map(RowStep::pointers).filter(|pointer| uses_value(pointer)) {
@@ -30,7 +33,8 @@ fn uses_value(pointer: &Pointer) -> bool {
     pointer.names().first().is_none_or(|name| name == "value")
 }
 
-/// The tests of the leading filters that can reject a row before its value is read.
+/// Returns a filter made of the leading tests that do not use the value, so that rows can be
+/// rejected before their value is rendered.
 pub fn prefilter(steps: &[RowStep]) -> Option<RowStep> {
     let filters = steps.iter().map_while(|step| if let RowStep::Filter(tests) = step { Some(tests) } else { None });
     let tests =

@@ -1,4 +1,4 @@
-//! The definitions of views, as `docs/guides/views.md` has them.
+//! Parses view definitions into queries. The format is described in `docs/guides/views.md`.
 
 use std::cmp::Ordering::{Equal, Greater, Less};
 
@@ -10,7 +10,8 @@ use crate::values::cell::DataType;
 use crate::values::json::{self, Json, Members, NESTING_MAX};
 use crate::values::number;
 
-/// The most sources and steps of a view, with those of the views that it uses. It ends cycles too.
+/// Maximum number of sources and steps in a view, including those of the views that it references.
+/// This limit also catches reference cycles.
 const PARTS_MAX: usize = 64;
 const TOP_MAX: u64 = 1_000;
 
@@ -22,10 +23,10 @@ pub struct Query {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// The keys with a prefix, of one type or of all.
+    /// All keys with a prefix, optionally restricted to one data type.
     Keys(String, Option<DataType>),
     Key(String, DataType),
-    /// [`Query::of_view`] leaves none of these.
+    /// A reference to another view. [`Query::of_view`] replaces it with that view's query.
     View(String),
 }
 
@@ -34,7 +35,8 @@ pub enum Step {
     Row(RowStep),
     Distinct,
     Top(i64, Pointer),
-    /// Of rows `[group, number]`. Without groups the first is missing, in a count the second.
+    /// Aggregates rows of the form `[group, number]`. `group` is omitted without grouping, and
+    /// `number` is omitted for a count.
     Aggregate {
         function: Function,
         has_groups: bool,
@@ -57,7 +59,7 @@ pub enum Combination {
     Product,
 }
 
-/// Gives the definition of a view.
+/// Looks up a view's JSON definition by name.
 type Definitions<'a, 'd> = &'a dyn Fn(&str) -> Option<&'d str>;
 
 impl Query {
@@ -65,7 +67,7 @@ impl Query {
         query(read(definition)?)
     }
 
-    /// The query of a view, with those of other views in place of their names.
+    /// Returns the query of the view `name`, with all references to other views inlined.
     pub fn of_view(name: &str, definitions: Definitions<'_, '_>) -> Result<Self, Refusal> {
         Self { input: Input::View(name.to_owned()), steps: Vec::new() }.resolve(definitions, &mut (PARTS_MAX + 1))
     }
@@ -93,7 +95,8 @@ impl Query {
         Ok(resolved)
     }
 
-    /// The function that makes its result one number; `None`: the result is an array.
+    /// Returns the final aggregate function if the result is a single number, or `None` if it is an
+    /// array.
     pub fn function(&self) -> Option<Function> {
         match self.steps.last()? {
             Step::Aggregate { function, has_groups: false } => Some(*function),
@@ -101,7 +104,7 @@ impl Query {
         }
     }
 
-    /// Reads a bound for its result.
+    /// Parses an `until` threshold and checks that it matches the query's result type.
     pub fn bound(&self, until: &str) -> Result<Bound, Refusal> {
         match (read(until), self.function()) {
             (Ok(Json::Number(number)), Some(_)) => Ok(Bound::Number(number.to_owned())),
@@ -114,7 +117,7 @@ impl Query {
     }
 }
 
-/// Reads a definition, which may come from a peer.
+/// Parses a definition as JSON. Limits are enforced again because it may have come from a peer.
 pub fn read(text: &str) -> Result<Json<'_>, Refusal> {
     Json::read(json::check(text)?, NESTING_MAX, 1 << 20)
 }
@@ -123,7 +126,7 @@ pub fn wrong(reason: &str) -> Refusal {
     Refusal::BadRequest(reason.to_owned())
 }
 
-/// The members of what has to be an object.
+/// Returns the members of `value`, or an error that names `what` if it is not an object.
 pub fn object<'j>(value: Option<Json<'j>>, what: &str) -> Result<Members<'j>, Refusal> {
     if let Some(Json::Object(members)) = value { Ok(members) } else { Err(wrong(&format!("{what} must be an object"))) }
 }
@@ -132,7 +135,8 @@ pub fn take<'j>(members: &mut Members<'j>, name: &str) -> Option<Json<'j>> {
     members.iter().position(|(member, _)| member == name).map(|at| members.remove(at).1)
 }
 
-/// Refuses members that were not taken: a misspelt one would change the meaning in silence.
+/// Rejects any members that remain unparsed, since ignoring a misspelled one would silently change
+/// the query.
 pub fn end(members: &Members<'_>, what: &str) -> Result<(), Refusal> {
     members.first().map_or(Ok(()), |(name, _)| Err(wrong(&format!("{} is not allowed in {what}", quoted(name)))))
 }
@@ -167,7 +171,8 @@ pub fn input(mut members: Members<'_>, what: &str) -> Result<Input, Refusal> {
     end(&members, what).map(|()| input)
 }
 
-/// One step as it is written. An aggregate becomes two, so that its source keeps only the members that it needs.
+/// Parses one step of a definition. An aggregate expands to a `Pick` and an `Aggregate` step, so
+/// that the source keeps only the members that are needed.
 fn steps(value: Json<'_>) -> Result<Vec<Step>, Refusal> {
     let members = object(Some(value), "a step")?;
     let (mut options, operations): (Members<'_>, Members<'_>) =

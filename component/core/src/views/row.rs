@@ -1,4 +1,5 @@
-//! Rows, and the steps that need only one at a time.
+//! The rows of a view, and the stateless steps (filter, map and pick) that process one row at a
+//! time.
 
 use std::cmp::Ordering;
 use std::rc::Rc;
@@ -6,10 +7,10 @@ use std::rc::Rc;
 use crate::values::json;
 use crate::values::number::Decimal;
 
-/// A JSON value.
+/// One row of a view, as JSON text.
 pub type Row = Rc<str>;
 
-/// A JSON Pointer (RFC 6901).
+/// A parsed JSON Pointer (RFC 6901), which selects a member of a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pointer(Vec<String>);
 
@@ -20,7 +21,7 @@ impl Pointer {
         is_valid.then(|| Self(names.map(|name| name.replace("~1", "/").replace("~0", "~")).collect()))
     }
 
-    /// The names of the members on its way.
+    /// Returns the pointer's unescaped path segments.
     pub fn names(&self) -> &[String] {
         &self.0
     }
@@ -30,10 +31,10 @@ impl Pointer {
     }
 }
 
-/// What a filter asks of a member.
+/// A filter predicate on one member of a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Test {
-    /// Its order to this value is one of these.
+    /// Holds if comparing the member with the JSON value yields one of the listed orderings.
     Is(&'static [Ordering], String),
     IsNot(String),
     Contains(String),
@@ -44,12 +45,12 @@ pub enum Test {
 pub enum RowStep {
     Filter(Vec<(Pointer, Test)>),
     Map(Pointer),
-    /// To an array of these members: the input of an aggregate.
+    /// Maps a row to an array of the selected members, as input for an aggregate.
     Pick(Vec<Pointer>),
 }
 
 impl RowStep {
-    /// The members of a row that it looks at.
+    /// Returns the pointers to all members that this step reads.
     pub fn pointers(&self) -> Vec<&Pointer> {
         match self {
             Self::Filter(tests) => {
@@ -60,7 +61,8 @@ impl RowStep {
         }
     }
 
-    /// A row that lacks a member which the step names is left out.
+    /// Applies the step to a row. Returns `None` if the row is filtered out or lacks a member that
+    /// the step needs.
     pub fn apply(&self, row: Row) -> Option<Row> {
         match self {
             Self::Filter(tests) => {
@@ -79,7 +81,7 @@ impl RowStep {
 }
 
 impl Test {
-    /// The second member that it looks at.
+    /// Returns the pointer to the second member that a `SameAs` test reads.
     pub fn other(&self) -> Option<&Pointer> {
         if let Self::SameAs(pointer) = self { Some(pointer) } else { None }
     }
@@ -95,12 +97,12 @@ impl Test {
     }
 }
 
-/// None, if it is no array.
+/// Returns the elements of a JSON array, or an empty iterator if `value` is not an array.
 pub fn elements(value: &str) -> impl Iterator<Item = &str> {
     json::check(value).ok().and_then(json::elements).into_iter().flatten().map(|element| element.get())
 }
 
-/// Numbers are ordered by value and texts by code point. Other values are equal or have no order.
+/// Compares numbers by value and strings by code point. Other values are either equal or unordered.
 fn compare(one: &str, other: &str) -> Option<Ordering> {
     if let (Some(one), Some(other)) = (Decimal::of_json(one), Decimal::of_json(other)) {
         return Some(one.cmp(&other));

@@ -1,7 +1,8 @@
-//! The rows that a view reads from the store.
+//! Reads a view's input rows from the store.
 //!
-//! They are read by *item*: a key's name, an element of a set, or a field of a map. A change reads its item again and nothing else. The
-//! first fill walks over all items in the same way, so it can be interrupted by changes anywhere.
+//! Rows are read one *item* at a time: a key name, a set element or a map field. A change causes
+//! only its own item to be reread. The initial backfill reads all items in the same way, so writes
+//! can be interleaved with it at any point.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -19,15 +20,16 @@ use crate::values::payload::as_text;
 
 pub struct Source {
     input: Input,
-    /// The first steps of the query. They come before `rows`, so that less is kept.
+    /// The query's leading stateless steps. They run before rows are cached in `rows`, which saves
+    /// memory.
     steps: Vec<RowStep>,
-    /// What they use of a row's value, and what they test without it.
+    /// The part of each value that `steps` use.
     projection: Projection,
     prefilter: Option<RowStep>,
-    /// What each item has given, to be taken back when it changes.
+    /// The rows last emitted for each item, which are retracted when the item changes.
     rows: BTreeMap<Rc<str>, Box<[Row]>>,
     changed: BTreeSet<Rc<str>>,
-    /// The fill goes on with the least item from here on; `None`: it is over.
+    /// The backfill resumes at the first item at or after this one. `None` once it is complete.
     fill_from: Option<String>,
 }
 
@@ -46,7 +48,7 @@ impl Source {
         }
     }
 
-    /// Gives whether the change concerns it.
+    /// Marks the changed item for rereading, and returns whether the change affects this source.
     pub fn note(&mut self, Change { cell, element }: &Change) -> bool {
         let item = match &self.input {
             Input::Keys(prefix, only)
@@ -69,7 +71,7 @@ impl Source {
         self.fill_from.is_some() || !self.changed.is_empty()
     }
 
-    /// The changes by one item.
+    /// Reads one changed or backfilled item, and returns the changes to its rows.
     pub fn pull(&mut self, store: &Store, meter: &mut Meter) -> Result<Delta, TooLarge> {
         let Some(item) = self.changed.pop_first().or_else(|| self.fill(store)) else { return Ok(Delta::new()) };
         meter.work_on(&item);
@@ -148,7 +150,7 @@ impl Source {
         }
     }
 
-    /// Appends as much of a value as the steps use. Returns whether it exists.
+    /// Appends the part of a value that the steps use to `json`. Returns whether the value exists.
     fn read_value(&self, store: &Store, place: &Place, meter: &Meter, json: &mut String) -> Result<bool, TooLarge> {
         let fields = match &self.projection {
             Projection::Fields(fields) if fields.is_empty() => {

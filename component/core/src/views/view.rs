@@ -1,4 +1,4 @@
-//! One view: a pipeline and its result.
+//! A single materialized view: its query, its operator pipeline and its current result.
 
 use super::bag::{Bag, Meter, TooLarge};
 use super::pipeline::Pipeline;
@@ -13,7 +13,7 @@ pub struct View {
     pub query: Query,
     pipeline: Pipeline,
     rows: Bag<Row>,
-    /// Its memory, estimated from counts.
+    /// Estimated memory usage, in bytes.
     pub bytes: usize,
     was_behind: bool,
 }
@@ -23,17 +23,18 @@ impl View {
         Self { pipeline: Pipeline::new(&query), query, rows: Bag::default(), bytes: 0, was_behind: true }
     }
 
-    /// Gives whether the change concerns it.
+    /// Records a store change, and returns whether it affects this view.
     pub(super) fn note(&mut self, change: &Change) -> bool {
         self.pipeline.note(change)
     }
 
-    /// Whether the result is not yet that of the present state.
+    /// Returns whether the result does not reflect the current state of the store yet.
     pub fn is_behind(&self) -> bool {
         self.pipeline.is_behind()
     }
 
-    /// Works on about so many rows. Gives whether the answer may have changed. After an error the view is of no use.
+    /// Processes about `rows` rows, and returns whether watchers should be notified. After an error
+    /// the view is inconsistent and must be discarded.
     pub(super) fn advance(&mut self, store: &Store, rows: usize, limit_bytes: usize) -> Result<bool, TooLarge> {
         let (mut meter, mut has_changed) = (Meter { bytes: self.bytes, work: 0, limit_bytes }, false);
         while self.is_behind() && meter.work < rows {
@@ -45,11 +46,11 @@ impl View {
         }
         self.bytes = meter.bytes;
         let is_behind = self.is_behind();
-        // Nobody is told of each step of a fill.
+        // Notify only once the view has caught up, not after every step of a backfill.
         Ok((std::mem::replace(&mut self.was_behind, is_behind) || has_changed) && !is_behind)
     }
 
-    /// The result as JSON, if it takes no more than so many bytes.
+    /// Returns the result as JSON, or an error if it is larger than `max_bytes`.
     pub fn value(&self, most_bytes: usize) -> Result<String, Refusal> {
         if self.query.function().is_some() {
             let number = self.rows.iter().next().map_or("null", |(row, _)| row);
@@ -61,7 +62,8 @@ impl View {
         }
     }
 
-    /// Whether it is up to date, and has reached this bound, which is JSON.
+    /// Returns whether the view is up to date and its result has reached the JSON threshold
+    /// `until`.
     pub fn has_reached(&self, until: &str) -> Result<bool, Refusal> {
         let is_reached = match self.query.bound(until)? {
             Bound::Number(bound) => self.rows.iter().any(|(row, _)| {

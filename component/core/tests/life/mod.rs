@@ -1,4 +1,4 @@
-//! A replica that a test steps by hand.
+//! Test helper: a replica that is driven call by call, with a virtual clock and a seeded RNG.
 
 use dayfly_core::config::Config;
 use dayfly_core::effect::Effects;
@@ -8,10 +8,10 @@ use dayfly_core::time::{Timestamp, Turn};
 use dayfly_host::Rng;
 
 pub const CLUSTER: &str = "lives";
-/// A time within an era, and far from its ends.
+/// Start of the virtual clock, in Unix milliseconds. Tests give times as offsets from it.
 pub const BEGIN: u64 = 1_800_000_000_000;
 
-/// A replica with a virtual clock and chance of its own.
+/// A replica together with the seeded RNG that is passed to its calls.
 pub struct Life {
     pub replica: Replica,
     pub chance: Rng,

@@ -1,4 +1,5 @@
-//! Replicas on a virtual clock, with a broker that delivers and confirms at once.
+//! Test cluster for the load tests: replicas on a virtual clock, with a broker that delivers and
+//! confirms frames immediately.
 
 use std::collections::VecDeque;
 
@@ -17,9 +18,9 @@ const LEASE_MS: u64 = 60_000;
 pub struct Cluster {
     pub lives: Vec<Life>,
     pub now: u64,
-    /// The size of each frame that was sent to everyone.
+    /// Size of each broadcast frame so far, in bytes.
     pub frame_bytes: Vec<usize>,
-    /// The index in `frame_bytes` of a frame that the broker confirms and drops.
+    /// If set, the broadcast with this index in `frame_bytes` is confirmed but never delivered.
     pub lost_frame: Option<usize>,
     next_ticks: Vec<Option<Timestamp>>,
     renew_at: u64,
@@ -59,7 +60,7 @@ impl Cluster {
         response
     }
 
-    /// Sends a request to the first replica, and checks that it succeeds.
+    /// Sends a request to the first replica, asserts that it succeeds, and returns the JSON body.
     pub fn ok(&mut self, method: &str, target: &str, body: &Value) -> Value {
         let response = self.send(0, &request(method, target, body, &[]));
         assert!(response.status < 300, "{method} {target}: {}", json_of(&response));
@@ -70,7 +71,8 @@ impl Cluster {
         self.ok("GET", target, &Value::Null)
     }
 
-    /// Lets time pass, with the ticks that the replicas ask for.
+    /// Advances the clock by `ms`, running the ticks that the replicas schedule and keeping them
+    /// awake.
     pub fn pass(&mut self, ms: u64) {
         let end = self.now + ms;
         loop {

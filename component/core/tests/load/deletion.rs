@@ -1,4 +1,4 @@
-//! A key that is too large for one frame can be deleted.
+//! Tests deleting a key whose removal does not fit in one frame.
 
 use dayfly_core::config::{Config, FRAME_SLACK_BYTES};
 use serde_json::{Value, json};
@@ -7,7 +7,8 @@ use crate::cluster::{Cluster, config, json_of, request};
 
 const FRAME_BYTES: u32 = 4_096;
 
-/// Two replicas with a large key, whose entries were written between other writes.
+/// Returns two replicas with one large key. Its writes are interleaved with others, so that its
+/// dots do not compress into ranges.
 fn cluster_with(data_type: &str, operation: fn(u32) -> Value) -> Cluster {
     let mut cluster = Cluster::new(2, &Config { frame_bytes: FRAME_BYTES, ..config() });
     for number in 0..5_000 {

@@ -1,4 +1,4 @@
-//! Many items that expire together are collected in steps.
+//! Tests that garbage collection runs in small steps when many keys expire at the same time.
 
 use serde_json::{Value, json};
 
@@ -21,7 +21,8 @@ fn a_mass_expiry_is_collected_in_small_steps_and_spares_extended_keys() {
     }
     counts.dedup();
     assert_eq!((counts[0], counts[counts.len() - 1]), (KEYS, KEYS / 100));
-    // A millisecond of this clock holds a tick and the calls that its frames cause.
+    // One virtual millisecond can contain several collection steps: a tick and the calls caused by
+    // its frames.
     assert!(counts.windows(2).all(|pair| pair[0] - pair[1] <= KEYS / 3), "{counts:?}");
     let values = cluster.get("/v1/data")["values"].take();
     let values: Vec<&Value> = values.as_array().unwrap().iter().map(|item| &item["value"]).collect();

@@ -1,4 +1,5 @@
-//! Idempotency records follow the number of active clients. `DAYFLY_WRITES` sets the size of a run.
+//! Tests that the memory for idempotency records depends on the number of active clients, not on
+//! the number of writes. `DAYFLY_WRITES` sets the number of writes per run.
 
 use dayfly_core::config::{Config, KeyLimits};
 use dayfly_host::Rng;
@@ -14,10 +15,11 @@ fn increment(cluster: &mut Cluster, counter: u64, headers: &[(&str, &str)]) -> (
     (response.status, json_of(&response))
 }
 
-/// Spreads increments of 1,000 counters over this time, and compares the size of the store after a
-/// fifth of them with that at the end.
+/// Increments 1,000 counters evenly over `duration_ms`, and asserts that the store grows by at most
+/// 10% after the first fifth of the writes.
 fn assert_store_does_not_grow(duration_ms: u64, key_of: impl Fn(u64) -> String) {
-    let writes: u64 = std::env::var("DAYFLY_WRITES").map_or(200_000, |text| text.parse().expect("it is a number"));
+    let writes: u64 =
+        std::env::var("DAYFLY_WRITES").map_or(200_000, |text| text.parse().expect("DAYFLY_WRITES is a number"));
     let (mut cluster, mut random, mut sizes) = (Cluster::new(1, &config()), Rng::new(1), Vec::new());
     let start = cluster.now;
     for number in 1..=writes {
@@ -30,7 +32,8 @@ fn assert_store_does_not_grow(duration_ms: u64, key_of: impl Fn(u64) -> String) 
     println!("store bytes after each fifth of {writes} writes: {sizes:?}");
     assert!(sizes[4] <= sizes[0] + sizes[0] / 10, "{sizes:?}");
     let values = cluster.get("/v1/data?limit=1000");
-    let counts = values["values"].as_array().expect("it is a page").iter().filter_map(|row| row["value"].as_u64());
+    let counts =
+        values["values"].as_array().expect("values is an array").iter().filter_map(|row| row["value"].as_u64());
     assert_eq!(counts.sum::<u64>(), writes);
 }
 

@@ -1,4 +1,5 @@
-//! Memory stays bounded under load, and the cost of a change does not grow with what is beside it.
+//! Load tests on a virtual clock. They check that memory stays bounded, and that the cost of a
+//! change does not depend on the amount of unrelated data.
 
 mod cluster;
 mod deletion;

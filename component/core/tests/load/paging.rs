@@ -1,4 +1,4 @@
-//! A value beyond the response limit is read in pages.
+//! Tests reading values that exceed the response size limit page by page.
 
 use dayfly_core::http::Response;
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ fn has_context(response: &Response) -> bool {
     response.headers.iter().any(|(name, _)| name == "dayfly-context")
 }
 
-/// Elements that differ only after more bytes than a cursor holds.
+/// Returns a 50 kB element. All such elements share a prefix that is longer than a cursor can hold.
 fn element(number: usize) -> String {
     format!("{}{number:04}", "x".repeat(50_000))
 }
@@ -35,7 +35,7 @@ fn merge(value: &mut Value, page: Value) {
     }
 }
 
-/// Follows `next` from a cursor on. `target` ends in `?` or `&`.
+/// Reads and merges all pages from `cursor` on. `target` must end in `?` or `&`.
 fn read_pages(cluster: &mut Cluster, target: &str, cursor: &str) -> Value {
     let (mut value, mut cursor) = (Value::Null, cursor.to_owned());
     loop {
@@ -77,7 +77,8 @@ fn a_map_is_cut_between_fields_and_within_nested_sets_and_omits_expired_items() 
     let mut expected = json!({});
     for number in 0..120 {
         let (field, expires) = (format!("field-{}", number % 7), number % 11 == 0);
-        // The deadline of an element repeats it, and both must fit one frame.
+        // Expiring elements are short, because the expiry entry repeats the element and both must
+        // fit in one frame.
         let element = |number| if expires { "short".to_owned() } else { element(number) };
         let (mut update, value) = match number % 3 {
             0 => (json!({"type": "orset", "add": [element(number)]}), json!({"orset": [element(number)]})),

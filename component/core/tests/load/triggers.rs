@@ -1,4 +1,5 @@
-//! Triggers with numeric bounds fire in order, and a receiver that hangs delays only its own calls.
+//! Tests that a write fires exactly the triggers whose thresholds it reaches, and that a hanging
+//! endpoint delays only the calls to that endpoint.
 
 use dayfly_core::triggers::url::Hosts;
 use serde_json::{Value, json};

@@ -1,11 +1,12 @@
-//! A view renders only what its steps use.
+//! Tests that a view renders only the parts of a value that its steps use.
 
 use dayfly_core::config::Config;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, config, json_of, request};
 
-/// Rendering either large key would take more than the views of this store may.
+/// Returns a cluster with one small key, and one key that would exceed the views' memory limit if
+/// it were rendered.
 fn cluster_with(data_type: &str, operation: fn(Value) -> Value) -> Cluster {
     let mut cluster = Cluster::new(1, &Config { store_bytes: 1 << 20, ..config() });
     for number in 0..12 {

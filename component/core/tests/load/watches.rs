@@ -1,4 +1,4 @@
-//! A watch with a session token is evaluated again only when it may have changed.
+//! Tests that a watch with a session token is re-evaluated only when its result may have changed.
 
 use serde_json::{Value, json};
 
@@ -9,7 +9,7 @@ fn changed(cluster: &mut Cluster) -> Vec<u64> {
     cluster.lives[1].call(now, |replica, turn| replica.changed(turn))
 }
 
-/// Returns the token of the write.
+/// Increments a counter on the first replica and returns the write's session token.
 fn increment(cluster: &mut Cluster, key: &str) -> String {
     let response =
         cluster.send(0, &request("POST", &format!("/v1/data/gcounter/{key}"), &json!({"increment": 1}), &[]));

@@ -1,4 +1,4 @@
-//! All that can be known of a store, for comparison.
+//! Captures the complete observable state of a store, so that property tests can compare stores.
 
 use std::collections::BTreeMap;
 
@@ -10,19 +10,19 @@ use dayfly_core::intervals::Intervals;
 use dayfly_core::store::{Range, Store};
 use dayfly_core::types;
 
-/// The context, the entries, the reads and the counts. Two stores of one execution with equal contents are equal for
-/// anyone; equal roots must mean just that.
+/// A store's causal context, entries, key values and counts. Within one execution, two stores must
+/// have equal state digests exactly when their contents are equal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contents {
     pub context: BTreeMap<WriterId, Intervals>,
     pub entries: BTreeMap<Dot, (Cell, Vec<u8>)>,
     pub reads: BTreeMap<(String, DataType), String>,
-    /// Entries, keys, writers, bytes.
+    /// The numbers of entries, keys, writers and bytes, in that order.
     counts: [usize; 4],
     root: Digest,
 }
 
-/// What a store knows of a dot.
+/// Whether a store has seen a dot and, if so, whether its entry still exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
     Unseen,
@@ -31,8 +31,8 @@ pub enum Status {
 }
 
 impl Contents {
-    /// Takes everything out through the reading side, and checks that the store is sound and that its whole chunk says the
-    /// same.
+    /// Reads a store's contents through its public API. Also asserts that its invariants hold and
+    /// that its full chunk has the same contents.
     pub fn of(store: &Store) -> Self {
         store.assert_sound();
         let mut entries = BTreeMap::new();
@@ -68,7 +68,7 @@ impl Contents {
         contents
     }
 
-    /// What is known of a dot.
+    /// Returns whether `dot` is unseen, live or removed.
     pub fn status(&self, dot: Dot) -> Status {
         match self.context.get(&dot.writer) {
             _ if self.entries.contains_key(&dot) => Status::Live,
@@ -77,16 +77,17 @@ impl Contents {
         }
     }
 
-    /// Every dot that was seen.
+    /// Returns every dot in the causal context.
     pub fn dots(&self) -> impl Iterator<Item = Dot> + '_ {
         self.context.iter().flat_map(|(writer, seen)| dots_of(*writer, seen))
     }
 
-    /// Checks that a chunk of this store speaks of exactly the seen dots for which `chosen` holds, and tells the truth.
+    /// Asserts that `chunk` contains exactly the dots and entries of this store for which `chosen`
+    /// is true.
     pub fn check_chunk(&self, chunk: &Chunk, chosen: impl Fn(Dot) -> bool) {
         let spoken: Vec<Dot> = chunk.parts.iter().flat_map(|part| dots_of(part.writer, &part.context)).collect();
         let expected: Vec<Dot> = self.dots().filter(|dot| chosen(*dot)).collect();
-        assert_eq!(spoken, expected, "a chunk speaks of other dots than it should");
+        assert_eq!(spoken, expected, "the chunk has the wrong causal context");
         let live: Vec<_> = chunk
             .parts
             .iter()
@@ -99,26 +100,26 @@ impl Contents {
             .collect();
         let expected: Vec<_> =
             self.entries.iter().filter(|(dot, _)| chosen(**dot)).map(|(dot, entry)| (*dot, entry.clone())).collect();
-        assert_eq!(live, expected, "a chunk has other entries than it should");
+        assert_eq!(live, expected, "the chunk has the wrong entries");
     }
 }
 
-/// The dots of a writer.
+/// Expands a writer's sequence number intervals into individual dots.
 pub fn dots_of(writer: WriterId, seqs: &Intervals) -> impl Iterator<Item = Dot> + use<> {
     let spans: Vec<_> = seqs.iter().collect();
     spans.into_iter().flat_map(move |(low, high)| (low..=high).map(move |seq| Dot { writer, seq: Seq(seq) }))
 }
 
-/// A store's whole state as one chunk.
+/// Returns a store's entire state as one chunk.
 pub fn whole(store: &Store) -> Chunk {
     let mut pieces = store.walk_down(Range::ALL, None, usize::MAX);
-    let piece = pieces.next().expect("a walk gives at least one piece");
+    let piece = pieces.next().expect("a walk yields at least one piece");
     assert_eq!(piece.covers, Range::ALL);
-    assert!(pieces.next().is_none(), "a walk with room for all goes on");
+    assert!(pieces.next().is_none(), "an unbounded walk yielded a second piece");
     piece.chunk
 }
 
-/// The store that has these chunks and nothing else.
+/// Returns a new store that is the join of `chunks`.
 pub fn store_of<'c>(chunks: impl IntoIterator<Item = &'c Chunk>) -> Store {
     let mut store = Store::new();
     chunks.into_iter().for_each(|chunk| {

@@ -1,4 +1,5 @@
-//! Chunks cut anywhere.
+//! Property tests for splitting a state into chunks: wherever it is split, joining the pieces must
+//! restore it.
 
 use std::collections::BTreeSet;
 
@@ -14,10 +15,11 @@ use crate::execution::{Execution, Sample};
 use crate::history::{REPLICAS, any_history, fill_bytes};
 use crate::reconcile::check_tiling;
 
-/// What an encoded chunk may take beyond its fill: lengths of columns, and the first of everything.
+/// Bytes by which an encoded chunk may exceed its target size, for column lengths and its first
+/// writer, cell and entry.
 const SURPLUS_BYTES: usize = 64;
 
-/// A range whose ends are near dots that exist, or at the ends of all.
+/// Returns a random range whose bounds are near existing dots or at the ends of the dot space.
 fn range(store: &Store, rng: &mut Rng) -> Range {
     let dots: Vec<Dot> = Contents::of(store).dots().collect();
     let mut end = || match rng.index(4) {
@@ -37,7 +39,7 @@ fn range(store: &Store, rng: &mut Rng) -> Range {
     if range.is_empty() { Range::ALL } else { range }
 }
 
-/// Some dots that the store has seen, some that only others have, and one that nobody has.
+/// Returns about half of the dots that any replica has seen, plus one dot that none has.
 fn only(execution: &Execution, rng: &mut Rng) -> DotSet {
     let dots: BTreeSet<Dot> =
         execution.peers.iter().flat_map(|peer| Contents::of(&peer.store).dots().collect::<Vec<_>>()).collect();
@@ -52,8 +54,8 @@ fn only(execution: &Execution, rng: &mut Rng) -> DotSet {
 }
 
 proptest! {
-    /// Pieces say all that is known of their range (of the dots asked for), the truth, and nothing else; and they leave no
-    /// gap and have the size that was asked for.
+    /// Each piece contains exactly the requested dots and entries in its range. The pieces cover
+    /// the range without gaps and respect the target size.
     #[test]
     fn pieces_cover_what_they_say(
         history in any_history(), from in 0..REPLICAS, fill in fill_bytes(), seed in any::<u64>(), all in any::<bool>(),
@@ -77,8 +79,8 @@ proptest! {
         }
     }
 
-    /// A state that is cut anywhere and arrives in any order, some of it twice, is the state. What arrives before is kept,
-    /// so that only the rest must come later.
+    /// Joining pieces in any order, with duplicates, equals joining the whole state. If some are
+    /// lost, only their ranges need to be resent.
     #[test]
     fn pieces_in_any_order_make_the_whole(
         history in any_history(), from in 0..REPLICAS, to in 0..REPLICAS, fill in fill_bytes(), seed in any::<u64>(),
@@ -95,7 +97,7 @@ proptest! {
         let mut rest: Vec<Range> = Vec::new();
         for piece in rng.shuffled(source.walk_down(Range::ALL, None, fill)) {
             if rng.index(4) == 0 {
-                // Lost. Its range is asked for again, in smaller pieces.
+                // Simulate a lost piece. Its range is requested again below, in smaller pieces.
                 rest.push(piece.covers);
             } else {
                 store.join(&piece.chunk);
@@ -109,8 +111,8 @@ proptest! {
         prop_assert_eq!(Contents::of(&store), Contents::of(&expected));
     }
 
-    /// The same with removals put off to the end. Until then nothing that was live is lost, and nothing but what the pieces
-    /// say is removed.
+    /// Deferring all removals until the last piece yields the same state, and no entry disappears
+    /// before then.
     #[test]
     fn removals_put_off_make_the_same_whole(
         history in any_history(), from in 0..REPLICAS, to in 0..REPLICAS, fill in fill_bytes(), seed in any::<u64>(),
@@ -133,7 +135,7 @@ proptest! {
         prop_assert_eq!(Contents::of(&store), Contents::of(&expected));
     }
 
-    /// Cut by dots instead of ranges: any two halves make the whole.
+    /// Splitting a state's dots into any two sets and joining both chunks restores the state.
     #[test]
     fn two_sets_of_dots_make_the_whole(history in any_history(), from in 0..REPLICAS, seed in any::<u64>()) {
         let execution = Execution::of(&history);

@@ -1,4 +1,5 @@
-//! What is encoded decodes to the same, and what decodes was encoded so: there is one encoding of each value.
+//! Property tests that chunks, frames and session tokens round-trip, and that each value has
+//! exactly one valid encoding.
 
 use dayfly_core::api::{TOKEN_MAX_WRITERS, Token};
 use dayfly_core::cell::{Cell, DataType};
@@ -64,7 +65,7 @@ proptest! {
         mutate(&mut bytes, &mutations);
         if let Ok(decoded) = Chunk::decode(&bytes) {
             prop_assert_eq!(decoded.encode(), bytes);
-            // And it can be joined and read, whatever it says.
+            // Any chunk that decodes must also be safe to join and read.
             Contents::of(&store_of([&decoded]));
         }
     }
@@ -103,7 +104,8 @@ proptest! {
     }
 }
 
-/// A parser that ignores what it reads does not look into texts; reading the value later would.
+/// A JSON parser that only skips over a string does not validate its UTF-8, but reading the value
+/// later requires it to be valid.
 #[test]
 fn values_that_are_not_utf_8_are_refused() {
     let chunk = |payload: &[u8]| Chunk {
@@ -118,7 +120,7 @@ fn values_that_are_not_utf_8_are_refused() {
     assert!(matches!(Chunk::decode(&chunk(b"\"\xff\"").encode()), Err(CodecError::Broken(_))));
 }
 
-/// A chunk of two writers and two cells, to be broken.
+/// Returns a valid chunk with two writers and two cells, for the tests to corrupt.
 fn sample() -> Chunk {
     let entry = |seq, cell| ChunkEntry { seq, cell, payload: b"1"[..].into() };
     let part = |writer, entries: Vec<ChunkEntry>| {
@@ -131,11 +133,11 @@ fn sample() -> Chunk {
     }
 }
 
-/// What breaks a chunk, and how.
+/// A description of a corruption, and the function that applies it.
 type Break = (&'static str, fn(&mut Chunk));
 
-/// Each of these says what another chunk says, or nothing that makes sense. Were they accepted, a state would have more
-/// than one encoding.
+/// Each corruption makes the chunk either meaningless or a second encoding of a valid chunk, so the
+/// decoder must reject it.
 #[test]
 fn chunks_that_break_the_invariant_are_refused() {
     let breaks: [Break; 10] = [
@@ -168,7 +170,7 @@ fn chunks_that_break_the_invariant_are_refused() {
 fn numbers_have_one_form_and_frames_one_end() {
     let Ok(frame) = Frame::decode(&beat(&[7]), CLUSTER) else { panic!("the sample is a frame") };
     assert_eq!((frame.era, frame.encode(CLUSTER)), (Era(7), beat(&[7])));
-    // The same number, as if it needed more bytes.
+    // The same number in longer, non-canonical varint encodings.
     for long in [&[251, 7, 0][..], &[252, 7, 0, 0, 0], &[253, 7, 0, 0, 0, 0, 0, 0, 0]] {
         assert!(Frame::decode(&beat(long), CLUSTER).is_err(), "{long:?}");
     }
@@ -179,7 +181,7 @@ fn numbers_have_one_form_and_frames_one_end() {
     }
 }
 
-/// The bytes of a beat with this encoding of its era.
+/// Returns an encoded heartbeat frame whose era field is replaced by the bytes `era`.
 fn beat(era: &[u8]) -> Vec<u8> {
     let sender = Record {
         name: "n".into(),

@@ -1,5 +1,5 @@
-//! Several replicas' stores that live through a history. No replica of the composed kind stands here: what they tell each
-//! other is what `walk_down`, `extract`, `sketch` and `describe` say.
+//! Executes a generated history on several stores. No `Replica` is involved: the stores exchange
+//! state directly through `walk_down`, `extract`, `sketch` and `describe`.
 
 use std::collections::BTreeSet;
 
@@ -16,11 +16,11 @@ use crate::contents::{Contents, whole};
 use crate::history::{Keyed, Part, REPLICAS, Step, Way};
 use crate::reconcile;
 
-/// Draws orders that proptest need not shrink.
+/// Random choices derived from a seed, for orderings that proptest does not need to shrink.
 pub trait Sample {
     fn index(&mut self, len: usize) -> usize;
 
-    /// Returns the items in a random order, about every third of them twice.
+    /// Returns the items in random order, with about a third of them duplicated.
     fn shuffled<T: Clone>(&mut self, items: impl IntoIterator<Item = T>) -> Vec<T>;
 }
 
@@ -43,23 +43,23 @@ impl Sample for Rng {
     }
 }
 
-/// A replica: a store, and who writes to it.
+/// A simulated replica: a store and its current writer id.
 pub struct Peer {
     pub store: Store,
     pub writer: WriterId,
-    /// The writes that it knows, by their index in [`Execution::deltas`].
+    /// The writes that this peer has received, as indices into [`Execution::deltas`].
     pub known: BTreeSet<usize>,
 }
 
-/// What a history did.
+/// The state of all peers after running a history.
 pub struct Execution {
     pub peers: Vec<Peer>,
-    /// The chunk of each write, as it was right after it.
+    /// The delta of each write, extracted right after it was applied.
     pub deltas: Vec<Chunk>,
     rng: Rng,
 }
 
-/// No bound that a test meets.
+/// A store size limit that no test reaches.
 pub const NO_LIMIT: usize = usize::MAX / 2;
 
 impl Execution {
@@ -69,14 +69,14 @@ impl Execution {
         Self { peers: (0..REPLICAS).map(peer).collect(), deltas: Vec::new(), rng }
     }
 
-    /// Lives through a history.
+    /// Runs `history` on empty stores.
     pub fn of(history: &[Step]) -> Self {
         let mut execution = Self::new();
         execution.live(history);
         execution
     }
 
-    /// Goes on.
+    /// Runs further steps on the current state.
     pub fn live(&mut self, history: &[Step]) {
         history.iter().for_each(|step| self.step(step));
     }
@@ -87,7 +87,7 @@ impl Execution {
                 if *fresh {
                     self.renew_writer(*replica);
                 }
-                // A refusal is as good a history as any other.
+                // A rejected write is a valid step of a history, so the error is ignored.
                 let _ = self.write(*replica, *stamp, operations);
             }
             Step::Sync { from, to, way } => self.sync(*from, *to, way),
@@ -99,7 +99,8 @@ impl Execution {
         self.peers[replica].writer = fresh_writer(&mut self.rng);
     }
 
-    /// Makes one write. Gives its index; `None` if it changed nothing.
+    /// Applies one write on a peer. Returns the index of its delta, or `None` if it changed
+    /// nothing.
     pub fn write(&mut self, replica: usize, stamp: u64, operations: &[Keyed]) -> Result<Option<usize>, Refusal> {
         let Peer { store, writer, known } = &mut self.peers[replica];
         let Written { dots, wire_bytes } = write(store, *writer, stamp, operations)?;
@@ -114,7 +115,7 @@ impl Execution {
         Ok(Some(self.deltas.len() - 1))
     }
 
-    /// `to` learns all that `from` knows.
+    /// Transfers everything that peer `from` knows to peer `to`, using the given sync method.
     pub fn sync(&mut self, from: usize, to: usize, way: &Way) {
         if from == to {
             return;
@@ -142,7 +143,7 @@ impl Execution {
         receiver.known.extend(&sender.known);
     }
 
-    /// `to` learns a part of what `from` knows.
+    /// Transfers an arbitrary part of the state of peer `from` to peer `to`.
     fn leak(&mut self, from: usize, to: usize, part: &Part) {
         let chunks = match part {
             Part::Delta { which } => {
@@ -161,8 +162,8 @@ impl Execution {
         });
     }
 
-    /// Chunks of all kinds that this execution could send: of writes, of states, of parts of them, and of states made of
-    /// several of those.
+    /// Returns a variety of chunks from this execution: deltas, full states, partial states and
+    /// joins of those.
     pub fn chunks(&self) -> Vec<Chunk> {
         let mut chunks = self.deltas.clone();
         for (index, peer) in self.peers.iter().enumerate() {
@@ -182,14 +183,14 @@ impl Execution {
     }
 }
 
-/// What a write did.
+/// The result of a committed write.
 pub struct Written {
     pub dots: DotSet,
-    /// What the write said that its chunk takes at most.
+    /// The write's own upper bound on the encoded size of its delta.
     pub wire_bytes: usize,
 }
 
-/// Makes one write in a store.
+/// Applies `operations` to `store` as one atomic write.
 pub fn write(store: &mut Store, writer: WriterId, stamp: u64, operations: &[Keyed]) -> Result<Written, Refusal> {
     let mut write = Write::begin(store, writer, NO_LIMIT);
     for (name, data_type, operation) in operations {
@@ -200,12 +201,12 @@ pub fn write(store: &mut Store, writer: WriterId, stamp: u64, operations: &[Keye
 }
 
 fn fresh_writer(rng: &mut Rng) -> WriterId {
-    // Of several eras, so that the order of writers is not that in which they were made.
+    // Pick a random era, so that writer ids do not sort in creation order.
     let era = Era(rng.index(3) as u32);
     WriterId::fresh(era.start(), &mut || rng.next_u64())
 }
 
-/// The chunk of about half of the dots that a store has seen.
+/// Returns a chunk with a random half of the dots that `store` has seen. `seed` selects them.
 pub fn some_dots(store: &Store, keep: u64) -> Chunk {
     let mut rng = Rng::new(keep);
     let mut dots = DotSet::default();

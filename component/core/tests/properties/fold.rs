@@ -1,4 +1,5 @@
-//! The entries of folding have one encoding each.
+//! Property tests that folding entries (sums, proposals and progress records) round-trip and have
+//! exactly one encoding.
 
 use dayfly_core::cell::DataType;
 use dayfly_core::digest::Digest;

@@ -1,4 +1,5 @@
-//! Random histories: what replicas write, and what they tell each other.
+//! Proptest strategies for random histories: sequences of writes and state transfers among several
+//! replicas.
 
 use dayfly_core::cell::DataType;
 use dayfly_core::time::Timestamp;
@@ -7,50 +8,52 @@ use dayfly_core::types::operation::Operation;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-/// How many replicas an execution has.
+/// Number of replicas in an execution.
 pub const REPLICAS: usize = 4;
 
-/// An operation with its key.
+/// A key name, its data type and an operation on it.
 pub type Keyed = (String, DataType, Operation);
 
-/// One thing that happens.
+/// One step of a history.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// A replica makes one write of these operations; with a new writer id if `fresh`. `stamp` is its clock's reading.
+    /// A replica applies `operations` atomically at clock value `stamp`. If `fresh` is set, it
+    /// first switches to a new writer id.
     Write { replica: usize, fresh: bool, stamp: u64, operations: Vec<Keyed> },
-    /// A replica learns all that another knows.
+    /// Replica `to` receives the entire state of replica `from`.
     Sync { from: usize, to: usize, way: Way },
-    /// A replica learns a part of what another knows.
+    /// Replica `to` receives only a part of the state of replica `from`.
     Leak { from: usize, to: usize, part: Part },
 }
 
-/// How all that one knows gets to another.
+/// The method by which a full state is transferred.
 #[derive(Clone, Debug)]
 pub enum Way {
-    /// As one chunk.
+    /// Sends the whole state as one chunk.
     Whole,
-    /// In pieces, in some order, some of them twice.
+    /// Sends the state in pieces, shuffled and with duplicates.
     Pieces { fill_bytes: usize, order: u64 },
-    /// As the chunks of the single writes, in some order, some of them twice.
+    /// Sends the deltas of the individual writes, shuffled and with duplicates.
     Deltas { order: u64 },
-    /// Found out with sketches.
+    /// Finds the difference with a sketch, and sends only that.
     Sketch,
-    /// Found out with descriptions of ranges.
+    /// Finds the difference with exact descriptions of dot ranges, and sends only that.
     Description { weight: usize },
 }
 
-/// What part of what is known.
+/// Selects the part of a state that a partial sync transfers.
 #[derive(Clone, Debug)]
 pub enum Part {
-    /// The chunk of one write that the sender knows.
+    /// The delta of one write that the sender has seen.
     Delta { which: prop::sample::Index },
-    /// Some of the pieces of the state.
+    /// A random subset of the state's pieces, selected by the seed `keep`.
     Pieces { fill_bytes: usize, keep: u64 },
-    /// Some dots.
+    /// A random subset of the state's dots, selected by the seed `keep`.
     Dots { keep: u64 },
 }
 
-/// Every type; maps come more often, since they hold all the others.
+/// All data types, with maps repeated so that they are chosen more often, since they can contain
+/// the other types.
 const MIXED: [DataType; 20] = {
     let mut types = [DataType::Map; 20];
     let mut at = 0;
@@ -61,17 +64,17 @@ const MIXED: [DataType; 20] = {
     types
 };
 
-/// Histories in which replicas learn all that another knows, so that what each knows is closed under causality.
+/// Generates histories with only full syncs, so that every replica's state is causally closed.
 pub fn causal_history() -> impl Strategy<Value = Vec<Step>> {
     causal_history_of(&MIXED)
 }
 
-/// The same, about keys of these types, so that more of the writes meet.
+/// Generates causally closed histories on keys of only `types`, which makes conflicts more likely.
 pub fn causal_history_of(types: &'static [DataType]) -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(prop_oneof![3 => write_step(types), 2 => sync_step()], 0..24)
 }
 
-/// Histories in which parts of anything get anywhere.
+/// Generates histories that also contain TTLs and partial syncs, so states can have causal gaps.
 pub fn any_history() -> impl Strategy<Value = Vec<Step>> {
     let write = (write_step(&MIXED), ends()).prop_map(|(step, ends)| match step {
         Step::Write { replica, fresh, stamp, operations } => {
@@ -82,12 +85,13 @@ pub fn any_history() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(prop_oneof![4 => write, 1 => sync_step(), 2 => leak_step()], 0..24)
 }
 
-/// Which of the operations say that something ends, and when.
+/// Generates a bit mask that selects the operations that get a TTL, and their deadline.
 fn ends() -> impl Strategy<Value = (u8, u64)> {
     (any::<u8>(), 1..100_u64)
 }
 
-/// Nothing ends while such a history lasts, but the statements are there.
+/// Adds a deadline to the selected operations. The clock never advances in these tests, so expiry
+/// entries are created but nothing expires.
 fn with_ends(operations: Vec<Keyed>, (which, at): (u8, u64)) -> Vec<Keyed> {
     let with_end = |(index, (name, data_type, operation)): (usize, Keyed)| {
         let stays = !matches!(operation, Operation::Remove(_) | Operation::RemoveFields(_) | Operation::Delete);
@@ -105,12 +109,12 @@ fn write_step(types: &'static [DataType]) -> impl Strategy<Value = Step> {
         .prop_map(|(replica, fresh, stamp, operations)| Step::Write { replica, fresh, stamp, operations })
 }
 
-/// The operations of one write.
+/// Generates the operations of one write, on keys of `types`.
 pub fn batch(types: &'static [DataType]) -> impl Strategy<Value = Vec<Keyed>> {
     prop::collection::vec(operation(types), 1..4)
 }
 
-/// The operations of one write, about keys of any type.
+/// Generates the operations of one write on keys of any type, some with a TTL.
 pub fn any_batch() -> impl Strategy<Value = Vec<Keyed>> {
     (batch(&MIXED), ends()).prop_map(|(operations, ends)| with_ends(operations, ends))
 }
@@ -138,12 +142,12 @@ fn way() -> impl Strategy<Value = Way> {
     ]
 }
 
-/// How full pieces may be: from a single entry each to everything in one.
+/// Generates target sizes for pieces, ranging from one entry per piece to the whole state.
 pub fn fill_bytes() -> impl Strategy<Value = usize> {
     prop_oneof![4 => 1..400_usize, 1 => 400..4000_usize, 1 => Just(usize::MAX)]
 }
 
-/// An operation on one of few keys.
+/// Generates an operation on one of three key names, so that writes often conflict.
 fn operation(types: &'static [DataType]) -> impl Strategy<Value = Keyed> {
     (select(&["k", "kk", "l"][..]), select(types)).prop_flat_map(|(name, data_type)| {
         let operation = prop_oneof![12 => on_type(data_type, 3), 1 => Just(Operation::Delete)];
@@ -151,10 +155,10 @@ fn operation(types: &'static [DataType]) -> impl Strategy<Value = Keyed> {
     })
 }
 
-/// An operation that a type has; of a map, at most so deep.
+/// Generates a valid operation for `data_type`. Maps nest at most `depth` levels.
 fn on_type(data_type: DataType, depth: usize) -> BoxedStrategy<Operation> {
     match data_type {
-        // A `bcounter` falls only by leases, which take a replica.
+        // Decrementing a `bcounter` needs leases, which only a full `Replica` can acquire.
         DataType::GCounter | DataType::BCounter => amount().prop_map(Operation::Increment).boxed(),
         DataType::PnCounter | DataType::LexCounter => {
             prop_oneof![amount().prop_map(Operation::Increment), amount().prop_map(Operation::Decrement)].boxed()
@@ -187,7 +191,7 @@ fn on_map(depth: usize) -> BoxedStrategy<Operation> {
             on_type(inner, depth.saturating_sub(1)).prop_map(move |operation| (name.clone(), inner, operation))
         })
     };
-    // As from a JSON object: each name once, ascending.
+    // Field names are sorted and unique, as they are after parsing a JSON object.
     let update = prop::collection::btree_set(field_name(), 0..3)
         .prop_flat_map(move |names| names.into_iter().map(field).collect::<Vec<_>>())
         .prop_map(Operation::Update);
@@ -200,16 +204,16 @@ fn field_name() -> impl Strategy<Value = String> {
     select(&["f", "ff", "g"][..]).prop_map(str::to_owned)
 }
 
-/// Amounts whose sums stay within all bounds, and amounts whose sums do not.
+/// Generates mostly small amounts, and occasionally ones that can overflow a counter.
 fn amount() -> impl Strategy<Value = u64> {
     prop_oneof![8 => 0..4_u64, 1 => Just(1 << 62), 1 => Just(i64::MAX as u64), 1 => Just(u64::MAX)]
 }
 
-/// Canonical JSON, of which some are alike.
+/// Canonical JSON values, including similar but distinct ones such as `1` and `1.0`.
 const ELEMENTS: [&str; 7] =
     ["1", "1.0", "\"a\"", "\"an element that is longer than twenty-two\"", "[]", "null", "{\"a\":1}"];
 
-/// Numbers, each greater than the one before it; of the same value in different forms, by their texts.
+/// Numbers in ascending order. Different spellings of the same value are ordered by their text.
 pub const NUMBERS: [&str; 16] = [
     "-1e+300",
     "-9223372036854775808",
@@ -229,7 +233,7 @@ pub const NUMBERS: [&str; 16] = [
     "1e+300",
 ];
 
-/// Elements, each once, ascending, as from a request.
+/// Generates sorted, distinct set elements, as the request parser produces them.
 fn elements() -> impl Strategy<Value = Vec<String>> {
     let some = prop::collection::btree_set(select(&ELEMENTS[..]), 0..3);
     some.prop_map(|texts| texts.into_iter().map(str::to_owned).collect())

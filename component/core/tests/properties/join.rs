@@ -1,4 +1,5 @@
-//! The laws of the join.
+//! Property tests that the join is commutative, associative and idempotent, and that state digests
+//! identify states.
 
 use dayfly_core::cell::DataType;
 use dayfly_core::chunk::Chunk;
@@ -37,12 +38,12 @@ proptest! {
         let mut store = store_of([a, b]);
         let once = Contents::of(&store);
         for again in [a, b, &whole(&store_of([a, b]))] {
-            prop_assert!(!store.join(again).changed(), "what is known is taken for news");
+            prop_assert!(!store.join(again).changed(), "a repeated join reported a change");
             prop_assert_eq!(&Contents::of(&store), &once);
         }
     }
 
-    /// Any number of chunks in any order make the same state.
+    /// Joining the same chunks in any order, with duplicates, yields the same state.
     #[test]
     fn the_order_of_arrival_does_not_matter(history in any_history(), order in any::<[u64; 2]>()) {
         let chunks = Execution::of(&history).chunks();
@@ -50,7 +51,7 @@ proptest! {
         prop_assert_eq!(Contents::of(&first), Contents::of(&second));
     }
 
-    /// What a join says that it changed is what it changed.
+    /// The counts that `join` returns match the actual changes to the store.
     #[test]
     fn a_join_tells_what_it_changed(history in any_history(), order in any::<u64>()) {
         let chunks = Execution::of(&history).chunks();
@@ -66,7 +67,7 @@ proptest! {
         }
     }
 
-    /// Equal roots mean equal states, and different states have different roots.
+    /// Two stores have equal state digests if and only if their contents are equal.
     #[test]
     fn roots_are_equal_exactly_if_states_are(history in any_history(), pick in any::<[Index; 3]>()) {
         let chunks = Execution::of(&history).chunks();
@@ -76,8 +77,9 @@ proptest! {
     }
 }
 
-/// What one dot was, in three pieces that were cut at three times: counted, counted again (which replaces the first), and
-/// deleted. The pieces say nothing of the first dot's end. In each order the same is left: the first dot.
+/// Takes three single-dot chunks from one counter: the first increment, the second (which replaces
+/// it), and the second after a deletion. None of them records the removal of the first dot, so
+/// every join order must leave exactly that entry.
 #[test]
 fn a_counter_has_no_order_either() {
     let mut execution = Execution::new();
@@ -98,7 +100,7 @@ fn a_counter_has_no_order_either() {
     let all = orders.map(|order| Contents::of(&store_of(order.map(|at| pieces[at]))));
     assert!(all.iter().all(|contents| *contents == all[0]), "{all:#?}");
     assert_eq!(all[0].entries.len(), 1);
-    // Before the deletion is known, only the newer of the two counts.
+    // Without the deletion, only the writer's newer total counts.
     let counted = Contents::of(&store_of([&second, &first])).reads;
     assert_eq!(counted.into_values().collect::<Vec<_>>(), ["2"]);
 }

@@ -1,6 +1,7 @@
-//! Properties of the core: the laws of the join, pieces and their order, reconciliation, what each type means, rollback,
-//! checkpoints, and the encodings. Everything is made from *executions*: several replicas' stores that write and tell each
-//! other, whole or in part. `allocation.rs` beside this folder is a binary of its own, since it counts memory.
+//! Property tests of the core: join laws, chunking, reconciliation, data type semantics, rollback,
+//! checkpoints and encodings. Their inputs come from *executions*, in which several stores apply
+//! random writes and exchange all or part of their state. Memory bounds are tested separately in
+//! `allocation.rs`, which needs a counting allocator.
 
 mod contents;
 mod cut;

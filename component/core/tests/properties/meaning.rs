@@ -1,4 +1,5 @@
-//! Each type against the plain model of its meaning, under random concurrent histories.
+//! Checks each data type against the reference model in `model.rs`, under random concurrent
+//! histories.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use crate::execution::Execution;
 use crate::history::{NUMBERS, REPLICAS, Step, causal_history, causal_history_of};
 use crate::model::{Author, Model, View};
 
-/// Lives through a history twice, in stores and in the model, and compares after each step.
+/// Runs a history on both the real stores and the model, and compares their values after each step.
 fn check(history: &[Step]) -> Result<(), TestCaseError> {
     let mut execution = Execution::new();
     let mut model = Model::default();
@@ -38,7 +39,7 @@ fn check(history: &[Step]) -> Result<(), TestCaseError> {
                 views[*to].extend(learned);
                 *to
             }
-            Step::Leak { .. } => unreachable!("a causal history leaks nothing"),
+            Step::Leak { .. } => unreachable!("causal histories have no partial syncs"),
         };
         compare(&execution, &model, &views[changed], changed)?;
     }
@@ -53,7 +54,7 @@ fn compare(execution: &Execution, model: &Model, view: &View, replica: usize) ->
     prop_assert!(reads.keys().eq(expected.keys()), "keys: {:?}, but expected {:?}", reads, expected);
     for (key, value) in reads {
         if matches!(key.1, DataType::Map | DataType::Pair) {
-            // The order of fields is not part of the meaning.
+            // Compare maps as parsed JSON, since field order is not significant.
             let parsed = [&value, &expected[&key]].map(|text| serde_json::from_str::<Value>(text).expect("JSON"));
             prop_assert_eq!(&parsed[0], &parsed[1], "the {} {}", key.1.name(), key.0);
         } else {
@@ -101,7 +102,8 @@ proptest! {
 }
 
 proptest! {
-    /// Where nothing is concurrent, nothing piles up: what a write replaces is gone.
+    /// Without concurrency, each write removes the entries that it replaces, so each cell and
+    /// element has at most one entry.
     #[test]
     fn a_lone_replica_keeps_one_entry_of_a_kind(history in causal_history()) {
         let mut execution = Execution::new();
@@ -119,7 +121,8 @@ proptest! {
     }
 }
 
-/// The list by whose order the model compares is in the form that the API would give the store.
+/// The model compares numbers by their position in `NUMBERS`, so these must be in the canonical
+/// form that the API passes to the store.
 #[test]
 fn the_numbers_of_the_model_are_canonical() {
     for number in NUMBERS {

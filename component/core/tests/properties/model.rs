@@ -1,5 +1,6 @@
-//! What the types mean, said a second time and differently: as a history of acts, each with the acts that its replica knew
-//! then. No dots, no contexts, no entries: a read looks at the whole history each time.
+//! An independent reference model of the data types' semantics. It stores a history of events, each
+//! with the set of events that its replica had seen. It has no dots, causal contexts or entries:
+//! every read evaluates the whole history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,10 +10,10 @@ use serde_json::{Value, json};
 
 use crate::history::{Keyed, NUMBERS};
 
-/// The acts that a replica knows, by their index. It knows whatever an act that it knows was made in knowledge of.
+/// The indices of the events that a replica has seen. The set is causally closed.
 pub type View = BTreeSet<usize>;
 
-/// What an act is about: a key of a plain type, or a leaf of a map.
+/// The target of an event: a non-map key, or a leaf field of a map.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     name: String,
@@ -28,7 +29,7 @@ enum What {
     Remove(String),
     Set(String),
     Flag(bool),
-    /// The key, or a field of the map on the way, is removed.
+    /// Deletes the key, or removes the field or one of its ancestors.
     Drop,
 }
 
@@ -40,26 +41,28 @@ struct Act {
     seen: View,
 }
 
-/// Who writes, and what its clock shows.
+/// The writer of an event and its clock value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Author {
-    /// Ordered as writers are.
+    /// The writer id, which breaks ties between equal timestamps.
     pub writer: u128,
     pub stamp: u64,
 }
 
-/// A counter would leave its bounds, or a register has another value that stays.
+/// The model rejects a write, because a counter would overflow or an `ivar` already has another
+/// value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refused;
 
-/// All acts of all replicas.
+/// The events of all replicas, in the order in which they occurred.
 #[derive(Clone, Debug, Default)]
 pub struct Model {
     acts: Vec<Act>,
 }
 
 impl Model {
-    /// Makes a write of a replica that knows `view`, which then knows the write too. True if it did anything.
+    /// Applies a write at a replica that has seen `view`, and adds its events to `view`. Returns
+    /// whether it created any event.
     pub fn write(&mut self, view: &mut View, author: Author, operations: &[Keyed]) -> Result<bool, Refused> {
         let before = (self.acts.len(), view.clone());
         for (name, data_type, operation) in operations {
@@ -79,9 +82,9 @@ impl Model {
             Operation::Decrement(by) => self.count(view, author, at, -i128::from(*by))?,
             Operation::Add(elements) => {
                 for element in elements {
-                    // A grow-only set says nothing of an element that it has.
+                    // Adding an existing element to a grow-only set is a no-op.
                     let is_there = at.leaf == DataType::GSet && self.elements(view, at).contains(&**element);
-                    // Nor does a two-phase set of one that was removed.
+                    // Adding a removed element to a two-phase set is a no-op.
                     let is_removal = |act: &&Act| act.what == What::Remove(element.clone());
                     let is_out = at.leaf == DataType::TwoPSet && self.standing(view, at).iter().any(is_removal);
                     if !is_there && !is_out {
@@ -91,7 +94,8 @@ impl Model {
             }
             Operation::Remove(elements) => {
                 for element in elements {
-                    // A remove-wins set says that an element is not there even if it never was.
+                    // Remove-wins and two-phase sets record a removal even if the element is
+                    // absent.
                     if at.leaf.keeps_removals() || self.elements(view, at).contains(&**element) {
                         self.act(view, author, at, What::Remove(element.clone()));
                     }
@@ -122,7 +126,9 @@ impl Model {
             }
             Operation::Delete => self.drop_under(view, author, at, &[]),
             Operation::Lasting(..) => unreachable!("time stands still in these histories"),
-            Operation::Spend(..) | Operation::Unlock | Operation::Record(..) => unreachable!("these take a replica"),
+            Operation::Spend(..) | Operation::Unlock | Operation::Record(..) => {
+                unreachable!("these need a full replica")
+            }
         }
         Ok(())
     }
@@ -150,7 +156,7 @@ impl Model {
         Ok(())
     }
 
-    /// Drops the leaves of a key whose path begins so, if anything is there.
+    /// Records a `Drop` event for each existing leaf of the key whose path starts with `path`.
     fn drop_under(&mut self, view: &mut View, author: Author, at: &Place, path: &[String]) {
         for place in self.places(view, &at.name, at.key_type) {
             if place.path.starts_with(path) && self.value(view, &place).is_some() {
@@ -159,9 +165,7 @@ impl Model {
         }
     }
 
-    // --- reading ---
-
-    /// The value of a key as the API shows it; `None` if it does not exist.
+    /// Returns a key's value as the API would render it, or `None` if the key does not exist.
     pub fn read(&self, view: &View, name: &str, key_type: DataType) -> Option<String> {
         let values = self.places(view, name, key_type).into_iter().filter_map(|place| {
             let value = self.value(view, &place)?;
@@ -179,7 +183,7 @@ impl Model {
         (map != json!({})).then(|| map.to_string())
     }
 
-    /// The keys that were ever written in this view.
+    /// Returns all keys that the events in `view` have written to.
     pub fn keys(&self, view: &View) -> BTreeSet<(String, DataType)> {
         view.iter().map(|act| (self.acts[*act].place.name.clone(), self.acts[*act].place.key_type)).collect()
     }
@@ -232,12 +236,13 @@ impl Model {
             | DataType::Baseline
             | DataType::Repeat
             | DataType::Fold => {
-                unreachable!("it has no value of its own")
+                unreachable!("this type is not a leaf")
             }
         }
     }
 
-    /// Of each writer that still counts, the sum of what it counted since its count was last dropped under its eyes.
+    /// Returns each writer's total since the last deletion that it had seen. Writers whose latest
+    /// update was deleted are omitted.
     fn totals(&self, view: &View, at: &Place) -> BTreeMap<u128, i128> {
         let mut totals = BTreeMap::new();
         let mut last: BTreeMap<u128, usize> = BTreeMap::new();
@@ -253,15 +258,15 @@ impl Model {
         totals
     }
 
-    /// Whether somebody in the view removed the place knowing of an act.
+    /// Returns whether `view` contains a deletion of `at` that had seen the event `id`.
     fn is_dropped(&self, id: usize, at: &Place, view: &View) -> bool {
         let drops =
             view.iter().map(|other| &self.acts[*other]).filter(|act| act.what == What::Drop && act.place == *at);
         drops.into_iter().any(|act| act.seen.contains(&id))
     }
 
-    /// The acts that nobody in the view spoke against or over knowing of them. Who speaks of one element says nothing of
-    /// another.
+    /// Returns the events at `at` that no causally later event in `view` has overwritten or
+    /// removed. In a set, an event overwrites only events for the same element.
     fn standing(&self, view: &View, at: &Place) -> Vec<&Act> {
         let here = || view.iter().filter(|id| self.acts[**id].place == *at);
         let element = |act: &Act| match &act.what {
@@ -279,13 +284,13 @@ impl Model {
             .collect()
     }
 
-    /// The elements of a set: those of which what was said last, by all who said something last, is that they are there;
-    /// where opinions differ, adding wins, or in a remove-wins set removing.
+    /// Returns the elements of a set. If an add and a remove are concurrent, the add wins, except
+    /// in sets that keep removals.
     fn elements(&self, view: &View, at: &Place) -> BTreeSet<&str> {
         let (mut added, mut removed) = (BTreeSet::new(), BTreeSet::new());
         for id in view {
             let act = &self.acts[*id];
-            // An addition stands until somebody who knew of it removed the element.
+            // An event stays in effect until a causally later event cancels it.
             let stands = |is_over: &dyn Fn(&Act) -> bool| {
                 let later = view.iter().map(|later| &self.acts[*later]).filter(|later| later.place == *at);
                 !later.filter(|later| later.seen.contains(id)).any(is_over)
@@ -309,7 +314,7 @@ impl Model {
         added.difference(&removed).copied().collect()
     }
 
-    /// Of a max- or minregister the number that beats all that were set and not dropped.
+    /// Returns the winning number of a max or min register, among those that were not deleted.
     fn extreme(&self, view: &View, at: &Place) -> Option<&str> {
         if !matches!(at.leaf, DataType::MaxRegister | DataType::MinRegister) {
             return None;
@@ -327,7 +332,8 @@ fn set_value(act: &Act) -> Option<&str> {
     }
 }
 
-/// Whether one number beats another: by where they stand in the list, which no arithmetic made.
+/// Returns whether `number` wins against `other`. Compares positions in `NUMBERS`, to stay
+/// independent of the arithmetic under test.
 fn beats(leaf: DataType, number: &str, other: &str) -> bool {
     let rank = |number: &str| NUMBERS.iter().position(|known| *known == number).expect("numbers are of the list");
     match leaf {

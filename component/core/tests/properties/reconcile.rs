@@ -1,4 +1,5 @@
-//! Two stores that find out what they do not share.
+//! Property tests of anti-entropy: two stores find their difference with sketches or range
+//! descriptions, and transfer only that.
 
 use dayfly_core::cell::DataType;
 use dayfly_core::digest::Digest;
@@ -12,15 +13,16 @@ use crate::contents::{Contents, dots_of, whole};
 use crate::execution::Execution;
 use crate::history::{REPLICAS, any_history};
 
-/// What `asker` lacks of `teller`, found with a sketch, which grows until it tells.
+/// Returns the dots that `requester` lacks compared to `responder`, doubling the sketch size until
+/// it decodes.
 fn lack_by_sketch(asker: &Store, teller: &Store) -> Lack {
     let gaps = asker.gaps();
     (0..16)
         .find_map(|doubling| teller.lack_by_sketch(&asker.sketch(8 << doubling, &gaps), &gaps))
-        .expect("a sketch of a quarter of a million symbols tells any difference here")
+        .expect("the largest sketch decodes any difference in these tests")
 }
 
-/// `asker` learns all that `teller` knows, by sketch.
+/// Updates `requester` from `responder` using a sketch, and checks the computed difference.
 pub fn by_sketch(asker: &mut Store, teller: &Store) {
     let lack = lack_by_sketch(asker, teller);
     check_unshared(asker, teller, &lack.dots);
@@ -28,12 +30,12 @@ pub fn by_sketch(asker: &mut Store, teller: &Store) {
     let mut all = Store::new();
     all.join(&whole(teller));
     let more = all.join(&whole(asker)).changed();
-    assert_eq!(lack.knows_more, more, "whether the asker knows more");
+    assert_eq!(lack.knows_more, more, "whether the requester knows more");
     let joined = asker.join(&teller.extract(&lack.dots));
     assert_eq!(joined.changed(), Contents::of(asker) != before);
 }
 
-/// `asker` learns all that `teller` knows, by descriptions of parts of this weight.
+/// Updates `requester` from `responder` using descriptions of dot ranges, each of size `weight`.
 pub fn by_description(asker: &mut Store, teller: &Store, weight: usize) {
     let ranges = asker.cut(Range::ALL, weight);
     check_tiling(&ranges, Range::ALL);
@@ -43,15 +45,15 @@ pub fn by_description(asker: &mut Store, teller: &Store, weight: usize) {
         let mut merged = Store::new();
         merged.join(&walk(teller, range, None));
         let more = merged.join(&walk(asker, range, None)).changed();
-        assert_eq!(lack.knows_more, more, "whether the asker knows more");
+        assert_eq!(lack.knows_more, more, "whether the requester knows more");
         asker.join(&walk(teller, range, Some(&lack.dots)));
         merged.join(&walk(asker, range, None));
-        assert_eq!(Contents::of(&merged).entries, in_range(asker, range), "a described range is dealt with");
+        assert_eq!(Contents::of(&merged).entries, in_range(asker, range), "the range is fully reconciled");
     }
 }
 
 fn walk(store: &Store, range: Range, only: Option<&DotSet>) -> dayfly_core::chunk::Chunk {
-    store.walk_down(range, only, usize::MAX).next().expect("a walk gives at least one piece").chunk
+    store.walk_down(range, only, usize::MAX).next().expect("a walk yields at least one piece").chunk
 }
 
 fn in_range(store: &Store, range: Range) -> std::collections::BTreeMap<Dot, (dayfly_core::cell::Cell, Vec<u8>)> {
@@ -59,18 +61,18 @@ fn in_range(store: &Store, range: Range) -> std::collections::BTreeMap<Dot, (day
     Contents::of(store).entries.into_iter().filter(|(dot, _)| within(dot)).collect()
 }
 
-/// Nothing is told that both know alike: that is the point of finding out.
+/// Asserts that `sent` contains no dot on which both stores already agree.
 fn check_unshared(asker: &Store, teller: &Store, told: &DotSet) {
     let (asker, teller) = (Contents::of(asker), Contents::of(teller));
     for dot in told.iter().flat_map(|(writer, seqs)| dots_of(writer, seqs)) {
-        // What the teller has not seen itself is in no chunk of its.
+        // Skip dots that the responder has not seen, since its chunks cannot contain them.
         if teller.context.get(&dot.writer).is_some_and(|seen| seen.contains(dot.seq.0)) {
-            assert_ne!(asker.status(dot), teller.status(dot), "{dot:?} is told although both know it alike");
+            assert_ne!(asker.status(dot), teller.status(dot), "{dot:?} was sent although both stores agree on it");
         }
     }
 }
 
-/// Ranges follow each other without a gap and make up the whole.
+/// Asserts that `ranges` are non-empty, contiguous and cover exactly `whole`.
 pub fn check_tiling(ranges: &[Range], whole: Range) {
     assert_eq!(ranges.first().map(|range| range.low), Some(whole.low));
     assert_eq!(ranges.last().map(|range| range.high), Some(whole.high));
@@ -78,7 +80,7 @@ pub fn check_tiling(ranges: &[Range], whole: Range) {
     assert!(ranges.windows(2).all(|pair| pair[0].high == pair[1].low), "ranges leave gaps: {ranges:?}");
 }
 
-/// The store that knows all that both know.
+/// Returns the contents of the join of both stores.
 fn merged(a: &Store, b: &Store) -> Contents {
     let mut store = Store::new();
     store.join(&whole(a));
@@ -117,7 +119,8 @@ proptest! {
         prop_assert_eq!(rest, Lack::default());
     }
 
-    /// What a root proves is how the states differ, and a sketch that is large enough shows it.
+    /// A compact sketch that passes the state digest check yields the exact difference, and a large
+    /// enough sketch always decodes.
     #[test]
     fn a_brief_sketch_tells_exactly_how_states_differ(
         history in any_history(), a in 0..REPLICAS, b in 0..REPLICAS, symbols in 0..300_usize,
@@ -130,7 +133,7 @@ proptest! {
         let told = b.store.differ_by_sketch(layout, &sketch, a.store.root());
         let knows_all_writers = a.store.context().all(|(writer, _)| b.store.seen(writer).is_some());
         let has_room = b.store.context().all(|(_, seen)| layout.has_room_for(seen.max()));
-        prop_assert!(told.is_some() || !knows_all_writers || !has_room || symbols < 200, "it does not show");
+        prop_assert!(told.is_some() || !knows_all_writers || !has_room || symbols < 200, "the difference was not found");
         prop_assert!(told.is_none_or(|told| told == difference(&b.store, &a.store)));
         prop_assert_eq!(b.store.differ_by_sketch(layout, &sketch, Digest([1, 2])), None, "of another state");
     }
@@ -145,11 +148,12 @@ proptest! {
         let exact = difference(&b.store, &a.store);
         let is_all = !exact.knows_more && exact.gone_here.is_empty() && exact.gone_there.is_empty()
             && exact.unseen_there.dots().all(|dot| gaps.contains(dot));
-        prop_assert!(told.is_some() || !is_all, "it does not show");
+        prop_assert!(told.is_some() || !is_all, "the difference was not found");
         prop_assert!(told.is_none_or(|told| told == exact));
     }
 
-    /// A sketch that is too small says so, or tells the truth: it never leaves anything out.
+    /// A sketch that is too small either fails to decode or yields the exact difference, never a
+    /// partial one.
     #[test]
     fn a_small_sketch_tells_all_or_nothing(
         history in any_history(), a in 0..REPLICAS, b in 0..REPLICAS, symbols in 0..24_usize,
@@ -164,7 +168,7 @@ proptest! {
     }
 }
 
-/// How two states differ, dot by dot.
+/// Computes the difference between two stores naively, dot by dot.
 fn difference(here: &Store, there: &Store) -> Difference {
     let mut difference = Difference::default();
     let contents = [here, there].map(Contents::of);
@@ -185,8 +189,8 @@ fn difference(here: &Store, there: &Store) -> Difference {
     difference
 }
 
-/// What one dropped and the other still has, when nothing else tells them apart: the other must hear that it lacks
-/// something, or it would never ask.
+/// If the only difference is a removal that the responder missed, it must still learn that it is
+/// behind. Otherwise it would never request a repair.
 #[test]
 fn a_sketch_tells_of_a_removal_that_the_teller_missed() {
     let mut execution = Execution::new();
@@ -200,13 +204,14 @@ fn a_sketch_tells_of_a_removal_that_the_teller_missed() {
     let asker = &execution.peers[0].store;
     let mut teller = Store::new();
     teller.join(&added);
-    // Of the removal only the dot that it took, not the dot that it dropped.
+    // The responder receives the removal's own dot, but not the removal of the added entry.
     teller.join(&asker.extract(&[(writer, [(2, 2)].into_iter().collect())].into_iter().collect()));
     assert!(lack_by_sketch(asker, &teller).knows_more);
     assert!(!lack_by_sketch(&teller, asker).dots.is_empty());
 }
 
-/// What only the asker has seen, and is no more: the live entries and the newest dots are the same on both sides.
+/// The requester has seen removed dots that the responder has not, while live entries and the
+/// newest dots are equal on both sides.
 #[test]
 fn a_sketch_tells_of_what_the_teller_has_not_seen_and_is_gone() {
     let mut execution = Execution::new();
@@ -219,7 +224,7 @@ fn a_sketch_tells_of_what_the_teller_has_not_seen_and_is_gone() {
     let writer = execution.peers[0].writer;
     let asker = &execution.peers[0].store;
     let mut teller = Store::new();
-    // All but the dots of what came and went.
+    // The responder receives everything except dots 4 and 5, the addition and removal of `gone`.
     let known = [(writer, [(1, 3), (6, 6)].into_iter().collect())].into_iter().collect();
     teller.join(&asker.extract(&known));
     assert!(!teller.gaps().is_empty() && asker.gaps().is_empty());

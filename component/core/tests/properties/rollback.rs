@@ -1,4 +1,4 @@
-//! Writes that are not committed.
+//! Property tests that an uncommitted or failed write is rolled back completely.
 
 use dayfly_core::clock::Stamp;
 use dayfly_core::store::Write;
@@ -10,7 +10,8 @@ use crate::execution::{Execution, NO_LIMIT};
 use crate::history::{REPLICAS, any_batch, any_history};
 
 proptest! {
-    /// A write that is dropped leaves the state, its root and its counts exactly as they were, whoever writes.
+    /// Dropping a write leaves the store's contents, state digest and counts unchanged, for both
+    /// new and existing writers.
     #[test]
     fn a_dropped_write_leaves_no_trace(
         history in any_history(), replica in 0..REPLICAS, batch in any_batch(), fresh in any::<bool>(), after in any_batch(),
@@ -31,7 +32,7 @@ proptest! {
         }
         prop_assert_eq!(&Contents::of(&peer.store), &before);
 
-        // And what is written next is what would have been written without it.
+        // The next write must have the same result as on a store that never saw the dropped write.
         let mut other = Execution::of(&history);
         if fresh {
             other.renew_writer(replica);
@@ -42,7 +43,7 @@ proptest! {
         prop_assert_eq!(one, other);
     }
 
-    /// A store that is full refuses, and what the write did before is undone.
+    /// When a full store rejects a write, the write's earlier operations are rolled back.
     #[test]
     fn a_full_store_refuses_and_undoes(history in any_history(), replica in 0..REPLICAS, batch in any_batch()) {
         let mut execution = Execution::of(&history);
@@ -58,7 +59,7 @@ proptest! {
             prop_assert_eq!(&Contents::of(&peer.store), &before);
         } else {
             write.commit();
-            // Something was dropped first, or nothing was put.
+            // The write succeeded, so it must have freed space first or added nothing.
             prop_assert!(peer.store.bytes() <= limit + 600, "{} bytes, of {limit} at most", peer.store.bytes());
         }
     }

@@ -1,4 +1,4 @@
-//! The root tells states apart, also those that differ in nothing that can be read.
+//! Tests that the state digest distinguishes states that differ only in their causal context.
 
 use dayfly_core::cell::{Cell, DataType};
 use dayfly_core::dot::WriterId;
@@ -14,7 +14,7 @@ fn a_dot_that_was_seen_and_is_gone_is_part_of_the_state() {
     let mut behind = Store::new();
     behind.join(&store.extract(&store.describe(Range::ALL).seen));
     assert_eq!(store.root(), behind.root());
-    // Both learn of a dot that is gone already, and one of another such: what can be read is the same.
+    // Give one store one removed dot and the other store two. Their readable values stay equal.
     let mut gone = Store::new();
     for _ in 0..3 {
         let mut write = Write::begin(&mut gone, WriterId(2), usize::MAX);

@@ -1,4 +1,4 @@
-//! Checkpoints: parts under their keys.
+//! Property tests that incremental checkpoints restore the saved state.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::contents::Contents;
 use crate::execution::{Execution, Sample};
 use crate::history::{REPLICAS, Step, any_history};
 
-/// What a host keeps: the newest part of each key.
+/// A host's checkpoint storage: the newest part for each writer and block of dots.
 #[derive(Default)]
 struct Shelf {
     parts: BTreeMap<(WriterId, u64), Chunk>,
@@ -42,10 +42,11 @@ impl Shelf {
     }
 }
 
-/// A writer's history that spans several blocks of dots: how long a time each dot lived.
+/// Returns a writer's dots `low..=high` as they are at `time`. `seed` determines when each entry is
+/// removed.
 fn chunk_at(writer: WriterId, (low, high): (u64, u64), time: u64, chance_of: u64) -> Chunk {
     let lived_until = |seq: u64| Rng::new(seq ^ chance_of).next_u64() % 2_000;
-    // A few entries live for a while; of most nothing is left.
+    // Only a few dots have a live entry at first, and those are removed as `time` advances.
     let entries = (low..=high).filter(|seq| lived_until(*seq) < 12 && time <= lived_until(*seq));
     let entries: ChunkEntries =
         entries.map(|seq| ChunkEntry { seq, cell: 0, payload: Payload::from(seq.to_string().as_bytes()) }).collect();
@@ -54,7 +55,8 @@ fn chunk_at(writer: WriterId, (low, high): (u64, u64), time: u64, chance_of: u64
 }
 
 proptest! {
-    /// What was saved at any times, each time only what had changed since, makes the state of the last time again.
+    /// Saving only the changed parts, at arbitrary points in a history, restores the state at the
+    /// last save.
     #[test]
     fn saved_parts_make_the_state_again(history in any_history(), replica in 0..REPLICAS, seed in any::<u64>()) {
         let mut rng = Rng::new(seed);
@@ -75,7 +77,8 @@ proptest! {
         prop_assert_eq!(store.changed_since(shelf.version).count(), 0, "nothing has changed since");
     }
 
-    /// The same with writers whose dots fill several blocks and become known in any order.
+    /// Incremental saves also restore the state when a writer's dots span several blocks and arrive
+    /// in any order.
     #[test]
     fn blocks_that_change_alone_are_saved_alone(
         spans in prop::collection::vec((0..2_u128, 1..5 * SAVE_BLOCK, prop_oneof![0..40_u64, 0..9000_u64], any::<bool>()), 1..12),

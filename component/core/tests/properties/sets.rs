@@ -1,4 +1,4 @@
-//! Intervals, sets of dots and ranges against plain sets.
+//! Checks `Intervals`, `DotSet` and `Ranges` against `BTreeSet` as a reference model.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,8 @@ use dayfly_core::intervals::{DotSet, Intervals};
 use dayfly_core::store::{Range, Ranges};
 use proptest::prelude::*;
 
-/// Where a small universe of numbers begins: at either end of all numbers, or within.
+/// Generates the offset of the small test universe, including both ends of the `u64` range to catch
+/// overflows.
 fn origin() -> impl Strategy<Value = u64> {
     prop_oneof![Just(0), Just(1_000), Just(u64::MAX - UNIVERSE + 1)]
 }
@@ -20,7 +21,7 @@ enum Change {
     Remove(u64, u64),
 }
 
-/// Changes within the universe, lower end first.
+/// Generates insertions and removals of inclusive `(low, high)` spans within the universe.
 fn changes() -> impl Strategy<Value = Vec<Change>> {
     let span = (0..UNIVERSE, 0..8_u64).prop_map(|(low, more)| (low, (low + more).min(UNIVERSE - 1)));
     let change = (span, prop::bool::weighted(0.7))
@@ -153,7 +154,8 @@ proptest! {
 
 const PLACES: usize = 24;
 
-/// Dots in their order, with both ends of all.
+/// Maps an index to a dot, preserving order. The first and last indices map to the bounds of the
+/// dot space.
 fn place(at: usize) -> Dot {
     match at {
         0 => Range::ALL.low,

@@ -1,4 +1,6 @@
-//! A tally, with what it left of a chunk, says what the chunk said, to whoever knows its writers; and nothing to others.
+//! Tests packed counter deltas. For a receiver that knows the writers, the packed delta plus the
+//! rest of the chunk is equivalent to the original chunk. For any other receiver, the packed delta
+//! has no effect.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +19,8 @@ use crate::contents::{Contents, store_of};
 use crate::execution::{Execution, NO_LIMIT, Sample};
 use crate::history::any_history;
 
-/// Takes a tally out of a chunk, for those who know what is in this store.
+/// Splits a chunk into a packed counter delta, for the writers that `known` has seen, and the
+/// remaining chunk.
 fn parted(chunk: &Chunk, known: &Store) -> (Tally, Chunk) {
     let mut rest = chunk.clone();
     let tally = Tally::take(&mut rest, |writer| known.seen(writer).map(|_| known.head_bits(writer)));
@@ -28,12 +31,12 @@ fn sent(tally: &Tally) -> Tally {
     let mut out = Writer::new();
     tally.write(&mut out);
     let bytes = out.into_bytes();
-    let read = Tally::read(&mut Reader::new(&bytes)).expect("it was written");
+    let read = Tally::read(&mut Reader::new(&bytes)).expect("the encoding is valid");
     assert_eq!(read, *tally);
     read
 }
 
-/// Writers that count: of each its id, and what it adds to which counter.
+/// Generates writers, each as an id and a list of counter indices with amounts.
 fn counting() -> impl Strategy<Value = Vec<(u128, Vec<(usize, u64)>)>> {
     let id = prop_oneof![
         any::<u128>(),
@@ -44,7 +47,7 @@ fn counting() -> impl Strategy<Value = Vec<(u128, Vec<(usize, u64)>)>> {
     prop::collection::vec((id, prop::collection::vec(add, 1..6)), 1..60)
 }
 
-/// Lets them count, and gives the dots that this made or dropped.
+/// Applies the writers' counter updates, and returns the dots that were created or removed.
 fn count(store: &mut Store, writers: &[(u128, Vec<(usize, u64)>)]) -> DotSet {
     let mut dots = DotSet::default();
     for (id, adds) in writers {
@@ -70,7 +73,8 @@ proptest! {
         count(&mut sender, &before);
         let mut receiver = store_of([&crate::contents::whole(&sender)]);
         let mut rng = Rng::new(after);
-        // Some count again, and what some counted in between is not told.
+        // Some writers update again. In half of the cases, the receiver misses an earlier round of
+        // updates.
         let again = |rng: &mut Rng, of: usize| -> Vec<(u128, Vec<(usize, u64)>)> {
             before.iter().filter(|_| rng.index(of) > 0).map(|(id, adds)| (*id, adds[..1].to_vec())).collect()
         };
@@ -90,19 +94,20 @@ proptest! {
             expected.added -= part.added;
             expected.removed -= part.removed;
         }
-        prop_assert!(!expected.changed(), "it tells otherwise what it changed: {:?}", expected);
+        prop_assert!(!expected.changed(), "the reported changes differ: {:?}", expected);
         prop_assert_eq!(Contents::of(&receiver), Contents::of(&plainly));
         prop_assert_eq!(receiver.root(), plainly.root());
         receiver.assert_sound();
         prop_assert!(!receiver.join_tally(&tally).expect("its writers are known").changed());
     }
 
-    /// The same of chunks of any writes.
+    /// Packing preserves the meaning of chunks with arbitrary writes, not only counter updates.
     #[test]
     fn a_chunk_is_a_tally_and_the_rest(history in any_history(), order in any::<u64>()) {
         let (mut apart, mut together) = (Store::new(), Store::new());
         for chunk in Rng::new(order).shuffled(Execution::of(&history).chunks()) {
-            // As a combiner does it: those who are new are named in full, and told from by the heads of the others.
+            // Like a combiner, leave new writers in the chunk with full ids, and choose id prefixes
+            // that also distinguish them from the known writers.
             let known: BTreeSet<WriterId> = together.context().map(|(writer, _)| writer).collect();
             together.join(&chunk);
             let mut rest = chunk;
@@ -150,7 +155,8 @@ fn a_writer_is_not_taken_for_another_whose_id_begins_alike() {
     assert_eq!(other.join_tally(&tally), None);
 }
 
-/// Ten thousand writers who count one thing, half of them in a round.
+/// With 10,000 writers on one counter, a round in which half of them increment packs into under two
+/// bytes per update.
 #[test]
 fn a_count_takes_two_bytes() {
     let mut rng = Rng::new(5);

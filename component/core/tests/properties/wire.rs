@@ -1,4 +1,4 @@
-//! Random frames, with all bodies.
+//! Proptest strategies for frames of every kind, and for corrupting their encodings.
 
 use std::collections::BTreeSet;
 
@@ -20,10 +20,10 @@ use proptest::sample::Index;
 use crate::execution::Execution;
 use crate::history::any_history;
 
-/// The cluster of the frames here.
+/// The cluster name with which test frames are encoded.
 pub const CLUSTER: &str = "a-cluster";
 
-/// A frame of any kind. Chunks, sketches and descriptions are those of an execution.
+/// Generates a frame of any kind. Its chunks come from a random execution.
 pub fn frame() -> impl Strategy<Value = Frame> {
     let mark = (number(), number()).prop_map(|(snapshot, bytes)| LogMark { snapshot, bytes });
     let head = (any::<u32>(), record(), any::<bool>(), any::<[u64; 2]>(), mark);
@@ -99,7 +99,8 @@ fn combined() -> impl Strategy<Value = Combined> {
 }
 
 fn members() -> impl Strategy<Value = Roster> {
-    // Some have much in common.
+    // Give some members the same host, region and zone, to exercise the encoding of shared
+    // attributes.
     let record = (record(), any::<bool>(), prop::option::of(0..3_u8)).prop_map(|(mut record, complete, zone)| {
         if let Some(zone) = zone {
             (record.host, record.region, record.zone) = ("native".into(), "".into(), format!("{zone}").into());
@@ -109,12 +110,12 @@ fn members() -> impl Strategy<Value = Roster> {
     prop::collection::vec(record, 0..12).prop_map(|records| Roster::of(&records))
 }
 
-/// A chunk of an execution.
+/// Generates a chunk taken from a random execution.
 pub fn chunk() -> impl Strategy<Value = dayfly_core::chunk::Chunk> {
     (any_history(), any::<Index>()).prop_map(|(history, which)| which.get(&Execution::of(&history).chunks()).clone())
 }
 
-/// Numbers around the lengths at which their encodings change.
+/// Generates numbers near the boundaries at which the varint encoding changes length.
 fn number() -> impl Strategy<Value = u64> {
     prop_oneof![
         4 => 0..300_u64,
@@ -149,7 +150,7 @@ fn range() -> impl Strategy<Value = Range> {
     })
 }
 
-/// Any dots that a frame can name.
+/// Generates an arbitrary set of dots that a frame can encode.
 fn dot_set() -> impl Strategy<Value = DotSet> {
     let span = (1..200_u64, prop_oneof![3 => 0..3_u64, 1 => 200..70_000_u64]).prop_map(|(low, more)| (low, low + more));
     let seqs = prop::collection::vec(span, 0..5).prop_map(|spans| spans.into_iter().collect::<Intervals>());
@@ -194,7 +195,7 @@ fn answer() -> impl Strategy<Value = Answer> {
     )
 }
 
-/// A change of bytes such as a broken wire or a hostile sender makes.
+/// A corruption of encoded bytes, as a faulty network or a malicious sender might cause.
 #[derive(Clone, Debug)]
 pub enum Mutation {
     Flip(Index, u8),
@@ -204,7 +205,7 @@ pub enum Mutation {
     Repeat(Index, Index),
 }
 
-/// A few changes.
+/// Generates one to three mutations.
 pub fn mutations() -> impl Strategy<Value = Vec<Mutation>> {
     let byte = prop_oneof![any::<u8>(), (0..8_u32).prop_map(|bit| 1 << bit), Just(0xff)];
     let one = prop_oneof![
@@ -217,7 +218,7 @@ pub fn mutations() -> impl Strategy<Value = Vec<Mutation>> {
     prop::collection::vec(one, 1..4)
 }
 
-/// Makes the changes.
+/// Applies `mutations` to `bytes` in order.
 pub fn mutate(bytes: &mut Vec<u8>, mutations: &[Mutation]) {
     for mutation in mutations {
         let len = bytes.len();

@@ -1,4 +1,5 @@
-//! The folders of vectors, and what keeps them as they were.
+//! Loads the golden vectors from the `wire-N` directories, and verifies by checksum that none has
+//! been edited.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -12,29 +13,31 @@ use sha2::{Digest, Sha256};
 
 use crate::samples;
 
-/// Beside the vectors: the SHA-256 of each as it was committed, in the form of `sha256sum`.
+/// The file in each directory that lists the SHA-256 of every committed vector, in `sha256sum`
+/// format.
 const SUMS: &str = "SHA256SUMS";
 
-/// A vector: bytes and what they say.
+/// A golden vector: encoded bytes together with their expected decoded form.
 pub struct Vector {
-    /// Its file's name.
+    /// The vector's file name.
     pub name: String,
-    /// Of which version of the wire.
+    /// The wire version that the vector belongs to.
     pub version: u8,
-    /// What stands in the file.
+    /// The parsed JSON content of the file.
     pub value: Value,
 }
 
-/// The vectors of one version.
+/// The directory of golden vectors for one wire version.
 pub struct Folder {
-    /// Which version.
+    /// The wire version, taken from the directory name.
     pub version: u8,
     path: PathBuf,
     vectors: Vec<Vector>,
 }
 
 impl Folder {
-    /// All folders, by version. To bless adds to that of the present version first, whichever test comes first.
+    /// Returns all vector directories, sorted by version. If `DAYFLY_BLESS` is set, the first call
+    /// adds missing vectors for the current version.
     pub fn all() -> &'static [Self] {
         static FOLDERS: LazyLock<Vec<Folder>> = LazyLock::new(|| {
             if std::env::var_os("DAYFLY_BLESS").is_some() {
@@ -45,23 +48,24 @@ impl Folder {
         &FOLDERS
     }
 
-    /// What stands in it, by name.
+    /// Returns the directory's vectors, sorted by file name.
     pub fn vectors(&self) -> &[Vector] {
         &self.vectors
     }
 
-    /// Each vector is the one whose sum was committed, and none is missing.
+    /// Asserts that every vector matches its committed checksum, and that none is missing or
+    /// unlisted.
     pub fn check_sums(&self) {
         let (sums, shown) = (read_sums(&self.path), self.path.display());
         for (name, sum) in &sums {
             let bytes = fs::read(self.path.join(name)).unwrap_or_else(|error| {
-                panic!("{shown}/{name} was taken away ({error}). Vectors are never edited: get it back from git.")
+                panic!("{shown}/{name} is missing ({error}). Vectors are never edited: get it back from git.")
             });
             assert_eq!(
                 sum_of(&bytes),
                 *sum,
                 "{shown}/{name} was edited. Vectors of version {} stay as they were: get it back from git, and if the \
-                 encoding is meant to change, raise `frame::VERSION` and begin a folder for it.",
+                 encoding is meant to change, raise `frame::VERSION` and add a directory for it.",
                 self.version
             );
         }
@@ -80,8 +84,8 @@ fn path_of(version: u8) -> PathBuf {
 }
 
 fn read_all() -> Vec<Folder> {
-    let entries = fs::read_dir(tests()).expect("the tests stand in a folder");
-    let names = entries.map(|entry| entry.expect("a folder can be read").file_name());
+    let entries = fs::read_dir(tests()).expect("the tests directory exists");
+    let names = entries.map(|entry| entry.expect("the entry is readable").file_name());
     let version = |name: std::ffi::OsString| name.to_str()?.strip_prefix("wire-")?.parse().ok();
     let mut versions: Vec<u8> = names.filter_map(version).collect();
     versions.sort_unstable();
@@ -90,25 +94,25 @@ fn read_all() -> Vec<Folder> {
 
 fn read(version: u8) -> Folder {
     let path = path_of(version);
-    let entries = fs::read_dir(&path).expect("a folder of vectors can be read");
-    let names = entries.map(|entry| entry.expect("a folder can be read").file_name().into_string());
+    let entries = fs::read_dir(&path).expect("the vector directory is readable");
+    let names = entries.map(|entry| entry.expect("the entry is readable").file_name().into_string());
     let mut names: Vec<String> = names.map(|name| name.expect("names of vectors are UTF-8")).collect();
     names.retain(|name| name.ends_with(".json"));
     names.sort_unstable();
     let vector = |name: String| {
         let text = fs::read_to_string(path.join(&name)).expect("a vector can be read");
-        let value = serde_json::from_str(&text).unwrap_or_else(|error| panic!("{name} is no JSON: {error}"));
+        let value = serde_json::from_str(&text).unwrap_or_else(|error| panic!("{name} is not JSON: {error}"));
         Vector { name, version, value }
     };
     let vectors = names.into_iter().map(vector).collect();
     Folder { version, path, vectors }
 }
 
-/// Writes the samples whose names have no sum yet, with their sums. A vector that is there, or that was and is missing, is
-/// left alone: [`Folder::check_sums`] tells.
+/// Writes a vector and checksum for each sample that has neither yet. Existing or deleted vectors
+/// are left alone, so that [`Folder::check_sums`] reports them.
 fn add_samples() {
     let path = path_of(VERSION);
-    fs::create_dir_all(&path).expect("a folder can be made");
+    fs::create_dir_all(&path).expect("the directory can be created");
     let mut sums = read_sums(&path);
     for (name, value) in samples::all() {
         let file = path.join(&name);
@@ -136,15 +140,15 @@ fn sum_of(bytes: &[u8]) -> String {
     to_hex(&Sha256::digest(bytes))
 }
 
-/// Two digits a byte.
+/// Encodes bytes as lowercase hexadecimal.
 pub fn to_hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("texts grow");
+        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
         text
     })
 }
 
-/// The bytes of such a text.
+/// Decodes hexadecimal text, or returns `None` if it is malformed.
 pub fn from_hex(text: &str) -> Option<Vec<u8>> {
     let pairs = text.as_bytes().chunks(2);
     pairs.map(|pair| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok().filter(|_| pair.len() == 2)).collect()

@@ -1,8 +1,9 @@
-//! What stands on the wire, by version: golden vectors in the folders `wire-N` beside this one, bytes with what they say. A
-//! vector of a version is never edited: replicas that were deployed with it go on speaking it. Whoever changes what is
-//! encoded raises the version of frames and begins a new folder; the README in `wire-3` tells how.
+//! Checks the wire format against the golden vectors in the `wire-N` directories. Each vector holds
+//! encoded bytes and their expected decoded form. Vectors are never edited, because deployed
+//! replicas still use that encoding. To change the encoding, raise the wire version and add a new
+//! directory, as described in the README in `wire-3`.
 //!
-//! `cargo xtask test --bless` adds vectors of samples that have none. It rewrites nothing.
+//! `cargo xtask test --bless` adds vectors for new samples. It never rewrites existing ones.
 
 mod folder;
 mod samples;
@@ -21,8 +22,9 @@ use serde_json::Value;
 use crate::folder::{Folder, Vector, from_hex};
 use crate::shown::KINDS;
 
-/// The versions whose frames this core takes in. Those of every other folder must be dropped as of an unknown version: then
-/// replicas of that version cannot be in one cluster with this one, and the changelog has to say so.
+/// The wire versions that this core can decode. Frames of any other version must be rejected.
+/// Replicas of such a version cannot share a cluster with this one, which the changelog must
+/// mention.
 const UNDERSTOOD: [u8; 1] = [VERSION];
 
 fn text<'v>(vector: &'v Vector, member: &str) -> &'v str {
@@ -39,43 +41,45 @@ fn store_of(chunk: &Chunk) -> Store {
     store
 }
 
-/// A vector decodes to what it says; of the present version, what was decoded encodes to the very bytes.
+/// Asserts that a vector decodes to its expected form and, for the current version, re-encodes to
+/// the same bytes.
 fn check(vector: &Vector, is_present: bool) {
     let name = &vector.name;
     let says = |member: &str, value: Value| assert_eq!(value, vector.value[member], "{name}: {member}");
     match text(vector, "kind") {
         "frame" => {
             let (bytes, cluster) = (bytes(vector, "bytes"), text(vector, "cluster"));
-            let frame = Frame::decode(&bytes, cluster).unwrap_or_else(|error| panic!("{name} is refused: {error:?}"));
+            let frame = Frame::decode(&bytes, cluster).unwrap_or_else(|error| panic!("{name} is rejected: {error:?}"));
             says("frame", shown::frame(&frame));
-            assert!(!is_present || frame.encode(cluster) == bytes, "{name} is encoded otherwise");
+            assert!(!is_present || frame.encode(cluster) == bytes, "{name} encodes differently");
         }
         "chunk" => {
             let bytes = bytes(vector, "bytes");
-            let chunk = Chunk::decode(&bytes).unwrap_or_else(|error| panic!("{name} is refused: {error}"));
+            let chunk = Chunk::decode(&bytes).unwrap_or_else(|error| panic!("{name} is rejected: {error}"));
             says("chunk", shown::chunk(&chunk));
-            // Replicas compare their roots and show their values, so these are part of what versions agree on.
+            // All versions must also agree on the state digest and the values, since replicas
+            // compare digests and clients see values.
             let store = store_of(&chunk);
             says("root", shown::root(store.root()));
             says("values", shown::values(&store));
-            assert!(!is_present || chunk.encode() == bytes, "{name} is encoded otherwise");
+            assert!(!is_present || chunk.encode() == bytes, "{name} encodes differently");
         }
         "sketch" => {
             let [theirs, mine] = ["state", "compared_with"].map(|member| {
                 let chunk = Chunk::decode(&bytes(vector, member));
-                store_of(&chunk.unwrap_or_else(|error| panic!("{name}: {member} is refused: {error}")))
+                store_of(&chunk.unwrap_or_else(|error| panic!("{name}: {member} is rejected: {error}")))
             });
             let sketch = dayfly_core::sketch::Sketch::from_bytes(&bytes(vector, "bytes"));
-            let sketch = sketch.unwrap_or_else(|error| panic!("{name} is refused: {error}"));
+            let sketch = sketch.unwrap_or_else(|error| panic!("{name} is rejected: {error}"));
             let lack = mine.lack_by_sketch(&sketch, &DotSet::default()).expect("the sketch is large enough");
             says("lacks", shown::dots(lack.dots.iter()));
             let again = theirs.sketch(sketch.symbols(), &DotSet::default());
-            assert!(!is_present || again == sketch, "{name}: the sketch of this state is another");
+            assert!(!is_present || again == sketch, "{name}: the state's sketch has changed");
         }
         "token" => {
-            let token = Token::from_text(text(vector, "bytes")).unwrap_or_else(|| panic!("{name} is refused"));
+            let token = Token::from_text(text(vector, "bytes")).unwrap_or_else(|| panic!("{name} is rejected"));
             says("token", shown::token(&token));
-            assert!(!is_present || token.to_text() == text(vector, "bytes"), "{name} is encoded otherwise");
+            assert!(!is_present || token.to_text() == text(vector, "bytes"), "{name} encodes differently");
         }
         kind => panic!("{name} is of the unknown kind {kind}"),
     }
@@ -99,15 +103,11 @@ fn vectors_decode_to_what_they_say_and_are_encoded_so() {
 #[test]
 fn the_newest_folder_is_of_the_version_that_frames_have() {
     let versions: Vec<u8> = Folder::all().iter().map(|folder| folder.version).collect();
-    assert!(versions.is_sorted(), "the folders are of versions {versions:?}");
-    assert_eq!(
-        versions.last(),
-        Some(&VERSION),
-        "a version of the wire begins a folder of its own and leaves the others"
-    );
-    assert!(UNDERSTOOD.iter().all(|version| versions.contains(version)), "what is understood has vectors");
+    assert!(versions.is_sorted(), "the directories have versions {versions:?}");
+    assert_eq!(versions.last(), Some(&VERSION), "the current wire version needs its own vector directory");
+    assert!(UNDERSTOOD.iter().all(|version| versions.contains(version)), "a supported version has no vectors");
     for vector in Folder::all().iter().flat_map(Folder::vectors).filter(|vector| vector.value["kind"] == "frame") {
-        assert_eq!(bytes(vector, "bytes")[0], vector.version, "{} stands in another version's folder", vector.name);
+        assert_eq!(bytes(vector, "bytes")[0], vector.version, "{} is in another version's directory", vector.name);
     }
 }
 
@@ -118,7 +118,7 @@ fn no_vector_was_changed_or_taken_away() {
 
 #[test]
 fn everything_that_can_be_said_has_a_vector() {
-    let folder = Folder::all().last().expect("there is a folder");
+    let folder = Folder::all().last().expect("a vector directory exists");
     let mut said = BTreeSet::new();
     for vector in folder.vectors() {
         match text(vector, "kind") {
@@ -135,5 +135,5 @@ fn everything_that_can_be_said_has_a_vector() {
         }
     }
     let missing: Vec<_> = KINDS.iter().filter(|kind| !said.contains(*kind)).collect();
-    assert!(missing.is_empty(), "no vector says {missing:?}: add a sample and bless");
+    assert!(missing.is_empty(), "no vector covers {missing:?}: add a sample and bless");
 }

@@ -1,5 +1,5 @@
-//! What vectors are made of. A sample is only the beginning of a vector: once that is committed, the vector counts and the
-//! sample may change, or say something else under a new name.
+//! The sample values from which new golden vectors are generated. Once a vector is committed, it is
+//! authoritative: changing its sample has no effect, and new content needs a new name.
 
 use dayfly_core::api::Token;
 use dayfly_core::brief::Brief;
@@ -28,12 +28,12 @@ use crate::folder::to_hex;
 use crate::shown;
 
 const CLUSTER: &str = "a-cluster";
-/// Writers of one era and of the next.
+/// Fixed writer ids: two from the same era, and one from the next.
 const FIRST: WriterId = WriterId(0x0000_ec38_0123_4567_89ab_cdef_0011_2233);
 const SECOND: WriterId = WriterId(0x0000_ec38_fedc_ba98_7654_3210_ffee_ddcc);
 const THIRD: WriterId = WriterId(0x0000_ec39_0000_0000_0000_0000_0000_0007);
 
-/// The samples, by the names of their files.
+/// Returns every sample as a file name and the JSON content of its vector.
 pub fn all() -> Vec<(String, Value)> {
     let chunks = [
         ("empty", Chunk::default()),
@@ -73,7 +73,8 @@ fn of_token(dots: &[(WriterId, u64)]) -> Value {
     json!({ "kind": "token", "bytes": token.to_text(), "token": shown::token(&token) })
 }
 
-/// A sketch of a state, and what that lacks of another one.
+/// Returns the vector for a sketch of one state, with the dots that this state lacks compared to a
+/// second one.
 fn of_sketch() -> Value {
     let (theirs, mut mine) = (concurrent(), concurrent());
     write(&mut mine, THIRD, DataType::GSet, "later", json!({ "add": [1, 2] }));
@@ -90,7 +91,7 @@ fn write(store: &mut Store, writer: WriterId, data_type: DataType, key: &str, op
     let operation = operation.to_string();
     let Ok(Json::Object(members)) = json::read(&operation) else { panic!("an operation is an object") };
     let operation = Operation::parse(data_type, members, false).expect("the type has this operation");
-    // A hybrid clock of a time in 2026, which grows with what was written.
+    // A hybrid logical timestamp in 2026 that increases with the number of entries.
     let stamp = Stamp((1_795_000_000_000 + store.entry_count() as u64) << 16 | 3);
     let mut write = Write::begin(store, writer, usize::MAX / 2);
     types::apply(&mut write, key, data_type, &operation, stamp).expect("there is room");
@@ -101,7 +102,7 @@ fn whole(store: &Store) -> Chunk {
     store.walk_down(Range::ALL, None, usize::MAX).next().map(|piece| piece.chunk).unwrap_or_default()
 }
 
-/// Writes along a link, to somebody who knows these writers.
+/// Builds an overlay delta for a receiver that already knows the writers in `known`.
 fn link(number: u64, claim: Option<Claim>, chunk: &Chunk, known: &[WriterId]) -> Body {
     Body::Link(OverlayDelta { number, claim, chunk: Brief::of(chunk.clone(), |writer| known.contains(&writer)) })
 }
@@ -110,7 +111,7 @@ fn claim(is_child: bool) -> Claim {
     Claim { root: "replica-0".to_owned(), beat: 1_795_000_000_007, distance: 3, is_child }
 }
 
-/// Fields beside each other in a map, of which some are set anew.
+/// Returns a chunk with sibling map fields, one of which has been overwritten.
 fn fields() -> Chunk {
     let mut store = Store::new();
     for (field, value) in [("k1", 1), ("k2", 2), ("k3", 3), ("k2", 4)] {
@@ -152,7 +153,7 @@ fn every_type() -> Chunk {
     whole(&store)
 }
 
-/// Two writers who did not see each other, and one who saw both.
+/// Returns a store with two concurrent writers, and a third that has seen both.
 fn concurrent() -> Store {
     let (mut left, mut right) = (Store::new(), Store::new());
     for (store, writer, number) in [(&mut left, FIRST, 1), (&mut right, SECOND, 2)] {
@@ -182,8 +183,8 @@ fn concurrent() -> Store {
     left
 }
 
-/// Many writers who count, each in another way: one counter, two, one that sinks, one after other writes, one with a large
-/// total, one that writes a register.
+/// Returns a combined frame whose writers cover different packing cases: one counter, many
+/// increments, a decrement, two counters, a large total, and a register write.
 fn tally() -> Combined {
     let (mut known, mut told) = (Store::new(), DotSet::default());
     for number in 0..24_u128 {
@@ -203,7 +204,7 @@ fn tally() -> Combined {
             4 => count(&mut known, "shown", 5_000_000_000),
             _ => write(&mut known, writer, DataType::LwwRegister, "seen", json!({ "set": number as u64 })),
         }
-        // Of some the last write alone is told, of others all.
+        // Include all dots of the first 12 writers, and only the last dot of the others.
         let last = known.seen(writer).expect("it wrote").max();
         told.insert_span(writer, if number < 12 { 1 } else { last }, last);
     }
@@ -212,7 +213,7 @@ fn tally() -> Combined {
     Combined { members: Roster::default(), tally, chunk }
 }
 
-/// Dots whose entries are no more, and no entry.
+/// Returns a chunk with a causal context but no live entries.
 fn removals() -> Chunk {
     let mut store = Store::new();
     write(&mut store, FIRST, DataType::OrSet, "tags", json!({ "add": ["a", "b", "c"] }));
@@ -220,7 +221,8 @@ fn removals() -> Chunk {
     whole(&store)
 }
 
-/// A context with holes, of two writers, and entries in some of its intervals only.
+/// Returns a chunk of two writers whose causal context has gaps, and where only some intervals have
+/// entries.
 fn gaps() -> Chunk {
     let mut store = Store::new();
     for number in 0..40_u64 {
@@ -235,7 +237,8 @@ fn gaps() -> Chunk {
     store.extract(&dots)
 }
 
-/// Numbers on both sides of each length that they are encoded in, and the last sequence number that there is.
+/// Returns a chunk with numbers on both sides of each varint length boundary, and the highest valid
+/// sequence number.
 fn long() -> Chunk {
     let text = |length: usize| format!("\"{}\"", "x".repeat(length)).into_bytes();
     let entry = |seq, cell, payload: Vec<u8>| ChunkEntry { seq, cell, payload: payload[..].into() };
@@ -382,7 +385,7 @@ fn frames() -> Vec<(&'static str, Frame)> {
     ]
 }
 
-/// Each kind of entry that folding writes.
+/// Returns a chunk with every kind of entry that folding writes.
 fn folding() -> Chunk {
     let (until, seen, leaf) = (SECOND.rank(), Digest([1, u64::MAX]), DataType::PnCounter);
     let ranks = || [(1, 7), (9, FIRST.rank())].into_iter().collect();
@@ -402,7 +405,7 @@ fn folding() -> Chunk {
     whole(&store)
 }
 
-/// The types of Lasp, and a record in each catalog that has such.
+/// Returns a chunk with the data types taken from Lasp, and a view, a trigger and a run record.
 fn programs() -> Chunk {
     let record = |within, text: &str| (DataType::Catalog, Operation::Record(within, Some(text.to_owned())));
     let in_pair = vec![("fst".to_owned(), DataType::LexCounter, Operation::Decrement(2))];
@@ -423,7 +426,8 @@ fn programs() -> Chunk {
     whole(&store)
 }
 
-/// Member format 6: generation cells, statements with spans, and a cover.
+/// Returns a chunk with the features of member format 6: generation cells, expiry entries with
+/// spans, and a cover.
 fn generations() -> Chunk {
     let expiring = |operation| Operation::Lasting(Box::new(operation), Lasting::For(1_000));
     let field = |name: &str| (name.to_owned(), DataType::PnCounter, Operation::Decrement(2));

@@ -1,5 +1,6 @@
-//! The readable form of what stands on the wire, as JSON. It names no field of the core's structures by itself, so that those
-//! may be renamed, and takes each apart as a whole, so that a new field is not forgotten here.
+//! Renders decoded frames and chunks as the readable JSON in golden vectors. JSON names are spelled
+//! out, so that the core's fields can be renamed. Structs are destructured in full, so that a new
+//! field causes a compile error here.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,8 @@ use serde_json::{Map, Value, json};
 
 use crate::folder::to_hex;
 
-/// All that vectors must say: the kinds of frames, what repair asks for, and the types.
+/// The frame kinds, repair request kinds and data types that must each appear in at least one
+/// vector.
 pub const KINDS: [&str; 29] = [
     "beat",
     "wake",
@@ -55,7 +57,7 @@ pub const KINDS: [&str; 29] = [
     "map",
 ];
 
-/// Those of [`KINDS`] that a frame is of.
+/// Returns the items of [`KINDS`] that `frame` exercises.
 pub fn kinds(frame: &Frame) -> BTreeSet<&'static str> {
     let mut kinds = BTreeSet::from([kind(&frame.body)]);
     if frame.sender.left {
@@ -93,7 +95,7 @@ fn kind(body: &Body) -> &'static str {
     }
 }
 
-/// A frame.
+/// Renders a frame's header and body.
 pub fn frame(frame: &Frame) -> Value {
     let Frame { era: Era(era), sender, complete, root: told, log: LogMark { snapshot, bytes }, body } = frame;
     json!({
@@ -132,7 +134,7 @@ pub fn frame(frame: &Frame) -> Value {
     })
 }
 
-/// A tally, as it stands: writers are shown by their heads.
+/// Renders a packed counter delta as encoded, with id prefixes in place of writer ids.
 fn tally(tally: &Tally) -> Value {
     let group = |group: &Group| {
         let count = |(head, Count { total, seq, reach, cell: of }): (&u32, &Count)| {
@@ -155,7 +157,7 @@ fn claim(claim: &Claim) -> Value {
     json!({ "root": root, "beat": beat, "distance": distance, "is_child": is_child })
 }
 
-/// A brief chunk, as it stands: of the writers that are not named in full the head is shown.
+/// Renders a compact delta as encoded, with an id prefix for each writer that is not named in full.
 fn brief(brief: &Brief) -> Value {
     let Brief { cells, parts, check } = brief;
     let part = |(name, context, entries): &(Name, Intervals, ChunkEntries)| {
@@ -208,7 +210,7 @@ fn ask(ask: &Ask) -> Value {
     json!({ "session": session, "budget_bytes": budget_bytes, "until": until_ms, "want": want })
 }
 
-/// Dots as words, as they stand.
+/// Renders short dots as their encoded bytes in hexadecimal.
 fn words(words: &Words) -> Value {
     let mut bytes = Writer::new();
     words.write(&mut bytes);
@@ -223,7 +225,7 @@ fn answer(answer: &Answer) -> Value {
     })
 }
 
-/// A chunk: the dots that it speaks of, and those of their entries that are live.
+/// Renders a chunk's causal context and live entries.
 pub fn chunk(chunk: &Chunk) -> Value {
     let Chunk { cells, parts } = chunk;
     let context = dots(parts.iter().map(|ChunkPart { writer, context, entries: _ }| (*writer, context)));
@@ -250,30 +252,30 @@ fn cell(cell: &Cell) -> Map<String, Value> {
     shown
 }
 
-/// What can be read from a state: its keys with their types and values.
+/// Renders every key of a store with its type and value.
 pub fn values(store: &Store) -> Value {
     let cells = store.cells_from(&Cell::of_key("", DataType::GCounter));
     let keys: BTreeSet<(String, DataType)> = cells.map(|(cell, _)| (cell.name.to_string(), cell.key_type)).collect();
     let value = |(name, data_type): (String, DataType)| {
         let mut text = String::new();
         assert!(types::read(store, &name, data_type, &mut text), "a key that is listed exists");
-        // As text: what stands in it may be more exact than a number of JSON's in memory.
+        // Keep the value as text, since parsing it could lose numeric precision.
         json!([data_type.name(), name, text])
     };
     keys.into_iter().map(value).collect()
 }
 
-/// A root.
+/// Renders a state digest as hexadecimal.
 pub fn root(root: Digest) -> Value {
     format!("{:016x}{:016x}", root.0[0], root.0[1]).into()
 }
 
-/// A token.
+/// Renders a session token as a list of `writer:seq` strings.
 pub fn token(token: &Token) -> Value {
     token.iter().map(|(writer, seq)| format!("{}:{}", id(writer), seq.0)).collect()
 }
 
-/// Dots by writer: `1-3 5`.
+/// Renders each writer's dots as a list of intervals, such as `1-3 5`.
 pub fn dots<'a>(dots: impl Iterator<Item = (WriterId, &'a Intervals)>) -> Value {
     let shown = |(low, high)| if low == high { format!("{low}") } else { format!("{low}-{high}") };
     let spans = |intervals: &Intervals| intervals.iter().map(shown).collect::<Vec<_>>().join(" ");

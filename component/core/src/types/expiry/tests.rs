@@ -1,3 +1,6 @@
+//! Tests TTL semantics across replicas: extension, removal, clock skew, garbage collection and the
+//! older TTL format.
+
 use proptest::prelude::*;
 
 use super::*;
@@ -9,7 +12,7 @@ use crate::wire::chunk::Chunk;
 
 const START: u64 = 1_800_000_000_000;
 
-/// A site whose clock shows so many milliseconds since the start.
+/// Sets the replica's clock to `ms` milliseconds after `START`.
 fn at(mut site: Site, ms: u64) -> Site {
     site.set_time(Timestamp(START + ms));
     site
@@ -19,7 +22,7 @@ fn run(site: &mut Site, data_type: DataType, operation: &str) {
     site.run(data_type, operation).unwrap_or_else(|refusal| panic!("{operation}: {}", refusal.message()));
 }
 
-/// The part of a site's state that covers one writer.
+/// Extracts the part of a replica's state that belongs to one writer.
 fn piece(site: &Site, writer: u128) -> Chunk {
     let writer = WriterId(writer);
     site.store.extract(&DotSet::from_iter([(writer, site.store.seen(writer).unwrap().into_owned())]))
@@ -40,7 +43,7 @@ fn a_key_ends_with_all_that_was_written_to_it() {
         run(&mut site, data_type, &format!("{operation}}}"));
         assert!(site.read(data_type).is_some(), "{data_type:?}");
         site.set_time(Timestamp(START + 10_000));
-        assert_eq!(site.read(data_type), None, "a write without an end leaves it as it was: {data_type:?}");
+        assert_eq!(site.read(data_type), None, "a write without a TTL keeps the deadline: {data_type:?}");
         assert_eq!((site.store.entry_count(), site.store.oldest_deadline()), (0, None), "{data_type:?}");
     }
 }
@@ -80,7 +83,7 @@ fn a_write_between_the_two_collections_revives_nothing_at_a_peer() {
         second.store.collect_expired(Timestamp(START + 5_000));
         run(&mut second, counter, operation);
 
-        // The peer receives what the write has changed, but not the collection.
+        // The peer receives the write's changes, but not the removals made by garbage collection.
         first.store.join(&piece(&second, 2));
         assert_eq!(first.read(counter), second.read(counter), "{operation}");
     }
@@ -131,7 +134,7 @@ fn a_peer_with_a_slow_clock_leaves_a_write_after_the_deadline_without_a_ttl() {
     for _ in 0..10 {
         run(&mut writer, register, r#"{"set":"new"}"#);
     }
-    assert_eq!(writer.store.entry_count(), 3, "the value, its marker and the expired statement");
+    assert_eq!(writer.store.entry_count(), 3, "the value, its marker and the old expiry entry");
 
     slow.store.join(&piece(&writer, 1));
     let item = slow.store.take_changed_items().pop_first().unwrap();
@@ -170,7 +173,7 @@ fn what_is_removed_leaves_no_statement_behind() {
     run(&mut site, DataType::OrSet, r#"{"remove":["a"]}"#);
     assert_eq!(site.store.entry_count(), 0);
     run(&mut site, DataType::GCounter, r#"{"increment":0,"expires_in":1}"#);
-    assert_eq!(site.store.entry_count(), 0, "there is nothing that could end");
+    assert_eq!(site.store.entry_count(), 0, "a no-op creates no expiry entry");
     run(&mut site, DataType::GCounter, r#"{"increment":1,"expires_in":1}"#);
     run(&mut site, DataType::GCounter, r#"{"delete":true}"#);
     assert_eq!(site.store.entry_count(), 0);
@@ -228,12 +231,12 @@ fn a_renewal_that_changes_nothing_survives_who_has_not_heard_of_it() {
     }
 }
 
-/// Moves the clocks of sites that collect nothing.
+/// Sets the replicas' clocks without running garbage collection.
 fn set_clocks<const N: usize>(sites: [&mut Site; N], ms: u64) {
     sites.into_iter().for_each(|site| site.set_clock(Timestamp(START + ms)));
 }
 
-/// Two sites that share these operations, made at the start.
+/// Returns two replicas that have both seen `operations`, applied at `START`.
 fn pair(data_type: DataType, operations: &[&str]) -> (Site, Site) {
     let (mut left, mut right) = (at(Site::new(1), 0), at(Site::new(2), 0));
     operations.iter().for_each(|operation| run(&mut left, data_type, operation));
@@ -277,7 +280,7 @@ fn a_write_at_a_stale_site_is_merged_with_the_extended_value() {
             assert_eq!(right.read(data_type).as_deref(), Some(alone));
             assert_eq!(Site::agree(&mut left, &mut right, data_type).as_deref(), Some(merged), "{data_type:?}{ttl}");
             left.set_time(Timestamp(START + 80_000));
-            assert_eq!(left.store.entry_count(), 0, "all of it has the one deadline: {data_type:?}{ttl}");
+            assert_eq!(left.store.entry_count(), 0, "all entries share one deadline: {data_type:?}{ttl}");
         }
     }
 }
@@ -396,7 +399,7 @@ fn a_renewal_beside_the_end_survives() {
     assert_eq!(early.read(DataType::OrSet), None);
     assert_eq!(Site::agree(&mut early, &mut late, DataType::OrSet).as_deref(), Some(r#"["a"]"#));
     early.set_time(Timestamp(early.stamp.time().0 + 70_000));
-    assert_eq!(early.read(DataType::OrSet), None, "and ends when it says");
+    assert_eq!(early.read(DataType::OrSet), None, "the renewed TTL still expires");
 }
 
 #[test]
@@ -415,7 +418,8 @@ fn fields_of_a_map_end_one_by_one() {
 }
 
 proptest! {
-    /// In any merge order, nothing is left once all sites have merged after the last deadline.
+    /// Regardless of merge order, no entries remain once all replicas have merged after the last
+    /// deadline.
     #[test]
     fn nothing_that_ended_stays(steps in prop::collection::vec((0..3_usize, 0..4_u8, 1..30_u64), 1..30)) {
         let mut sites = [Site::new(1), Site::new(2), Site::new(3)].map(|site| at(site, 0));
@@ -461,7 +465,8 @@ fn a_cover_that_arrives_before_its_total_is_kept() {
     assert_eq!(late.read(counter), None);
 }
 
-/// Two sites that do not know yet whether older versions are members.
+/// Returns two bootstrapping replicas, which do not know yet whether the cluster has members that
+/// need the older TTL format.
 fn undecided_pair() -> [Site; 2] {
     [1, 2].map(|number| {
         let writer = WriterId::fresh(Timestamp(START), &mut || number << 32).with_generations();

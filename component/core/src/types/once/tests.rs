@@ -1,3 +1,5 @@
+//! Tests the lifetime and memory limits of idempotency records.
+
 use proptest::prelude::*;
 
 use super::*;

@@ -1,8 +1,11 @@
+//! Tests that a write applied by two replicas under one idempotency key takes effect once.
+
 use super::*;
 use crate::time::Timestamp;
 use crate::types::site::Site;
 
-/// Two sites whose clocks differ, with writers of this version or of an earlier one.
+/// Returns two replicas whose clocks differ by a second. `has_generations` selects current or older
+/// writer ids.
 fn sites(has_generations: bool) -> [Site; 2] {
     [1, 2].map(|number| {
         let now = Timestamp(1_800_000_000_000 + number * 1_000);
@@ -13,7 +16,7 @@ fn sites(has_generations: bool) -> [Site; 2] {
     })
 }
 
-/// Every combination of writer version and of the site at which the client goes on.
+/// Returns replica pairs for both writer id versions, in both orders.
 fn cases() -> impl Iterator<Item = [Site; 2]> {
     [(false, false), (false, true), (true, false), (true, true)].into_iter().map(|(has_generations, is_swapped)| {
         let [one, other] = sites(has_generations);
@@ -21,7 +24,8 @@ fn cases() -> impl Iterator<Item = [Site; 2]> {
     })
 }
 
-/// Joins both ways, lets both sites merge the attempts concurrently, and returns their value.
+/// Syncs both replicas, lets each deduplicate the attempts independently, syncs again and returns
+/// the value.
 fn settle(left: &mut Site, right: &mut Site, data_type: DataType) -> Option<String> {
     Site::agree(left, right, data_type);
     left.merge_attempts();
@@ -133,7 +137,8 @@ fn a_retry_does_not_yield_to_a_ttl_that_a_peer_has_collected() {
     cut_off.run(counter, r#"{"increment":100,"expires_in":10}"#).unwrap();
     cut_off.run_once(counter, r#"{"increment":5,"expires_in":10}"#);
 
-    // The inbox delivers the peer's writes first. Its collection is only found by repair.
+    // The peer's writes arrive through the inbox first. Its garbage collection is seen only later,
+    // through repair.
     cut_off.set_clock(start.plus_ms(60_000));
     cut_off.take(&first);
     cut_off.merge_attempts();
