@@ -1,50 +1,56 @@
-//! Who a replica is and what its bounds are. Field by field the `config` of `wit/lifecycle.wit`.
+//! A replica's identity and limits. The fields mirror the `config` record in `wit/lifecycle.wit`.
 
-/// A replica's configuration. [`Config::check`] refuses what is out of bounds; nothing else does.
+/// A replica's configuration. The documented ranges are enforced only by [`Config::check`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// The cluster's name, 1 to 64 characters of `a-z`, `0-9`, `-`, `_`, `.`.
     pub cluster: String,
-    /// The replica's name, of the same form; `None`: one is made from chance.
+    /// The replica's name, with the same syntax as `cluster`. If `None`, a random name is
+    /// generated.
     pub name: Option<String>,
-    /// Kind of host, at most 32 bytes.
+    /// The kind of host that runs the replica, such as `native`. At most 32 bytes.
     pub host: String,
-    /// Region, at most 32 bytes.
+    /// The region in which the replica runs. At most 32 bytes.
     pub region: String,
-    /// Zone, at most 32 bytes.
+    /// The availability zone in which the replica runs. At most 32 bytes.
     pub zone: String,
     /// Hash of the component's bytes, at most 64 bytes; shown in the status.
     pub component_hash: String,
-    /// Up to which size a frame is filled: 4 KiB to 1 MiB. An entry is never cut in two, so a frame with one large entry
-    /// may be [`FRAME_SLACK_BYTES`] longer.
+    /// The target size of a frame, from 4 KiB to 1 MiB. An entry is never split, so a frame with
+    /// one large entry may exceed this by [`FRAME_SLACK_BYTES`].
     pub frame_bytes: u32,
-    /// How long a member that is not awake is kept: 1 s to 7 days. The same in the whole cluster.
+    /// How long a dormant member stays in the cluster, from 1 s to 7 days. Must be the same on all
+    /// replicas.
     pub retention_ms: u64,
-    /// By how much clocks may disagree: up to 1 min.
+    /// The tolerated clock skew between replicas, up to 1 min.
     pub skew_ms: u64,
-    /// Writes within this time share a frame: up to 1 s. Longer saves frames and delays confirmations.
+    /// The window in which writes are batched into one frame, up to 1 s. A longer window sends
+    /// fewer frames but delays acknowledgements.
     pub burst_ms: u32,
-    /// How much one repair request may bring: one frame to 16 MiB. More saves round trips; what an awake period cannot
-    /// take in is asked for again.
+    /// The maximum size of the response to one repair request, from one frame to 16 MiB. A larger
+    /// limit saves round trips. Data that is not received within an awake period is requested
+    /// again.
     pub repair_bytes: u32,
-    /// How long a newcomer waits to be handed the database; 0: it is the founder. Longer than a round trip through the
-    /// broker, or a newcomer serves an empty database until the next repair.
+    /// How long a new replica waits for a peer to bootstrap from. With 0 it founds the database.
+    /// Must exceed a round trip through the broker, or the replica serves an empty database until
+    /// the next repair.
     pub bootstrap_ms: u32,
-    /// At which size of the store writes are refused: 1 MiB to 2 GiB.
+    /// The store size at which writes are rejected, from 1 MiB to 2 GiB.
     pub store_bytes: u64,
-    /// How many replicas may be awake before frames for everyone go through the combiner; 0: always.
+    /// The number of awake replicas above which broadcasts go through the combiner. With 0 they
+    /// always do.
     pub combine_above: u32,
-    /// How long the combiner gathers before it sends: 1 ms to 1 min.
+    /// How long the combiner collects shares before it broadcasts them, from 1 ms to 1 min.
     pub combine_ms: u32,
-    /// How much the broker keeps of the log: 16 MiB to 1 TiB; 0: there is no log.
+    /// The capacity of the broker log, from 16 MiB to 1 TiB. 0 disables the log.
     pub log_bytes: u64,
 }
 
-/// By how much a frame may exceed [`Config::frame_bytes`], so that the largest permitted entry (a 64 KiB payload, a
-/// 1 KiB key, a 2 KiB path) fits a frame of 64 KiB.
+/// By how much a frame may exceed [`Config::frame_bytes`], so that the largest permitted entry (a
+/// 64 KiB payload, a 1 KiB key, a 2 KiB path) fits a frame of 64 KiB.
 pub const FRAME_SLACK_BYTES: u32 = 8 * 1024;
 
-/// The limits of the idempotency keys that callers choose, as in `wit/idempotency.wit`.
+/// Limits on client-supplied idempotency keys, as defined in `wit/idempotency.wit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyLimits {
     /// How long a key is kept: 1 min to 7 days.
@@ -60,7 +66,7 @@ impl Default for KeyLimits {
 }
 
 impl KeyLimits {
-    /// Rejects what is out of bounds, naming the field.
+    /// Validates the limits. The error names the field that is out of range.
     pub fn check(self) -> Result<Self, ConfigError> {
         if !(60_000..=604_800_000).contains(&self.window_ms) {
             return Err(ConfigError { field: "window-ms", bound: "60000 to 604800000" });
@@ -72,17 +78,17 @@ impl KeyLimits {
     }
 }
 
-/// Why a configuration was refused; nothing was started.
+/// The error for an invalid configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field} must be {bound}")]
 pub struct ConfigError {
-    /// The field, as `wit/lifecycle.wit` spells it.
+    /// The name of the invalid field, as spelled in `wit/lifecycle.wit`.
     pub field: &'static str,
-    /// What it has to be.
+    /// A description of the allowed values.
     pub bound: &'static str,
 }
 
-/// Whether a text can be the name of a cluster or of a replica.
+/// Returns whether `text` is a valid cluster or replica name.
 pub fn is_name(text: impl AsRef<[u8]>) -> bool {
     let bytes = text.as_ref();
     (1..=64).contains(&bytes.len())
@@ -90,7 +96,7 @@ pub fn is_name(text: impl AsRef<[u8]>) -> bool {
 }
 
 impl Config {
-    /// Refuses what is out of bounds, naming the field.
+    /// Validates the configuration. The error names the first field that is out of range.
     pub fn check(&self) -> Result<(), ConfigError> {
         let name_form = "1 to 64 characters of a-z, 0-9, '-', '_', '.'";
         let checks = [
@@ -120,7 +126,7 @@ impl Config {
         }
     }
 
-    /// The usual values of `wit/lifecycle.wit` for a cluster of this name.
+    /// Returns the default configuration from `wit/lifecycle.wit` for the given cluster name.
     pub fn usual(cluster: &str) -> Self {
         Self {
             cluster: cluster.to_owned(),
@@ -143,25 +149,25 @@ impl Config {
     }
 }
 
-/// How long a writer id is used at most.
+/// The maximum time for which a replica writes under one writer id.
 pub(crate) const WRITER_MAX_MS: u64 = 3_600_000;
 
-/// The spans of time of folding, in milliseconds.
+/// The time intervals of folding (garbage collection of dead writers), in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pace {
-    /// How long a proposal stands before it is carried out.
+    /// How long a fold proposal must go unopposed before it is executed.
     pub wait_ms: u64,
-    /// Between two proposals.
+    /// The interval between two fold proposals.
     pub round_ms: u64,
-    /// How long a writer id is used.
+    /// How long a replica writes under one writer id.
     pub writer_ms: u64,
-    /// The age at which a writer is proposed: its last writes have spread by then.
+    /// The minimum age of a writer in a fold proposal. Its last writes have replicated by then.
     pub age_ms: u64,
 }
 
 impl Pace {
     pub fn of(config: &Config) -> Self {
-        // Ids tell their age only to the second.
+        // A writer id records its creation time only to the second, so enforce a minimum wait.
         let wait_ms = config.retention_ms.max(4_000) + config.skew_ms;
         let writer_ms = WRITER_MAX_MS.min(wait_ms / 4);
         Self { wait_ms, round_ms: wait_ms.div_ceil(4), writer_ms, age_ms: writer_ms + wait_ms / 8 + config.skew_ms }

@@ -1,19 +1,20 @@
-//! What a call asks of its host, as data. The counterpart of `wit/types.wit` and `wit/outbox.wit`, where each item is explained.
+//! The effects that a call on a replica returns for the host to carry out. These types mirror
+//! `wit/types.wit` and `wit/outbox.wit`, which document them in full.
 
 use crate::time::Timestamp;
 
-/// Where a frame goes.
+/// The destination of a frame.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Route {
     /// The inbox of every replica of the cluster.
     Everyone,
-    /// The inbox of one replica.
+    /// The inbox of the named replica.
     One(String),
-    /// Any replica that serves `anyone`.
+    /// The shared queue `anyone`, from which the broker delivers to one complete replica.
     Anyone,
-    /// The replica that consumes the combining queue.
+    /// The queue `combiner`, which one replica at a time consumes.
     Combiner,
-    /// The log that the broker keeps.
+    /// The broker log.
     Log,
 }
 
@@ -21,72 +22,74 @@ pub enum Route {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FrameId(pub u64);
 
-/// A message for the broker.
+/// A message for the host to publish to the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// To be named in a [`Receipt`].
+    /// The id under which the host reports the publish outcome in a [`Receipt`].
     pub id: FrameId,
-    /// Where to.
+    /// The destination of the frame.
     pub route: Route,
     /// The encoded frame.
     pub body: Vec<u8>,
-    /// When the frame expires, in milliseconds.
+    /// The time to live in the broker, in milliseconds. If `None`, the frame never expires.
     pub ttl_ms: Option<u32>,
 }
 
-/// What a call asks of its host.
+/// The actions that the host must take after a call on the replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Effects {
     /// Frames to publish, in this order.
     pub frames: Vec<Frame>,
-    /// The latest time for the next tick.
+    /// The deadline for the next call of `tick`, or `None` if no timer is pending.
     pub next_tick: Option<Timestamp>,
-    /// Whether this replica takes frames sent to `anyone`.
+    /// Whether the host should consume the shared queue `anyone` for this replica.
     pub serve_anyone: bool,
-    /// Whether nothing is unfinished.
+    /// Whether the replica has no unfinished work.
     pub quiet: bool,
-    /// Whether the replica started anew after too long a freeze: the host hands in stored state again.
+    /// Whether the replica reset itself after a freeze longer than the retention. If so, the host
+    /// must load the checkpoint again.
     pub started_anew: bool,
-    /// Whether the host is to read the log to the replica.
+    /// Whether the host should replay the broker log to the replica.
     pub replay: bool,
-    /// How many received messages can be acknowledged, from the first on.
+    /// The number of received messages, counted from the first, that the host may acknowledge to
+    /// the broker.
     pub done_with: u64,
 }
 
-/// How the broker answered a publish.
+/// The outcome of publishing a frame to the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The broker has taken responsibility.
+    /// The broker confirmed the frame and is now responsible for delivering it.
     Confirmed,
-    /// No such inbox.
+    /// The destination queue does not exist.
     Unroutable,
-    /// Refused, or unknown because the connection broke.
+    /// The broker rejected the frame, or the outcome is unknown because the connection was lost.
     Failed,
 }
 
-/// One frame's outcome.
+/// The host's report of the publish outcome of one frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipt {
-    /// Which frame.
+    /// The id of the published frame.
     pub id: FrameId,
-    /// What became of it.
+    /// The outcome of the publish.
     pub verdict: Verdict,
 }
 
-/// A piece of the state, to be stored under its key.
+/// A part of a checkpoint, which the host stores under its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// `a-z`, `0-9`, `-`; at most 64 characters.
+    /// The storage key: at most 64 characters of `a-z`, `0-9` and `-`.
     pub key: String,
     /// An encoded chunk.
     pub chunk: Vec<u8>,
 }
 
-/// What changed since a version.
+/// An incremental checkpoint: the parts of the state that changed since an earlier version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Saved {
-    /// To be given as `since` next time.
+    /// The version to pass as `since` to the next call of `save`.
     pub version: u64,
-    /// The pieces that changed.
+    /// The parts that changed.
     pub parts: Vec<Part>,
 }

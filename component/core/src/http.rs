@@ -1,40 +1,40 @@
-//! Requests and responses as they stand in HTTP. The counterpart of `wit/api.wit`.
+//! HTTP requests and responses as exchanged with the host. These types mirror `wit/api.wit`.
 
 use crate::effect::{Effects, FrameId};
 
-/// A request.
+/// An HTTP request from a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
-    /// `GET`, `POST`, ….
+    /// The HTTP method, such as `GET` or `POST`.
     pub method: String,
     /// The path, percent-encoded.
     pub path: String,
-    /// What followed `?`, percent-encoded.
+    /// The percent-encoded query string, without the leading `?`.
     pub query: String,
-    /// Headers; names are compared without regard to case.
+    /// The request headers. Names are case-insensitive.
     pub headers: Vec<(String, String)>,
-    /// The body.
+    /// The request body.
     pub body: Vec<u8>,
 }
 
 impl Request {
-    /// Whether only the headers of the answer are asked for.
+    /// Returns whether this is a `HEAD` request, whose response has no body.
     pub fn is_head(&self) -> bool {
         self.method == "HEAD"
     }
 }
 
-/// An answer.
+/// An HTTP response, together with the effects of handling the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Response {
     /// The HTTP status.
     pub status: u16,
-    /// Headers, names in lower case.
+    /// The response headers, with lowercase names.
     pub headers: Vec<(String, String)>,
-    /// The body.
+    /// The response body.
     pub body: Vec<u8>,
-    /// The frame whose confirmation the answer to a write waits for.
+    /// For a write, the frame that the broker must confirm before the host sends this response.
     pub after: Option<FrameId>,
-    /// What to do now.
+    /// The effects that the host must carry out immediately.
     pub effects: Effects,
 }

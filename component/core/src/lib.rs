@@ -1,23 +1,26 @@
-//! The logic of a Dayfly replica: a CRDT store, membership, gossip and the HTTP API, without I/O, clock, randomness or
-//! hash-map order.
+//! The logic of a Dayfly replica: a CRDT store, membership, replication and the HTTP API.
 //!
-//! Each folder is a layer, and uses only those above it in this list:
+//! The crate is deterministic. It performs no I/O, never iterates over a hash map, and takes the
+//! time and an RNG as arguments. The entry point is `replica::Replica`.
 //!
-//! - `structures`: data structures and encodings that know nothing of Dayfly.
-//! - `ids`: what identifies writes, sets of writes, states and moments.
-//! - `values`: what a key can hold, and how it looks in JSON and in the store.
-//! - `wire`: what replicas send each other, as bytes.
-//! - `store`: the database of one replica, and the join.
-//! - `types`: the CRDT types: what operations do to the store.
-//! - `views`: queries whose results follow the changes of the store.
-//! - `triggers`: what is to be done once a bound is reached.
-//! - `api`: the HTTP API, as requests and answers.
-//! - `member`: who the replicas are, and who is awake.
-//! - `spread`: how new writes reach all replicas.
-//! - `repair`: how replicas find out what they lack, and get it.
-//! - `replica`: one replica, made of all these.
+//! Each directory is a layer, and may use only the layers listed before it:
 //!
-//! The files beside them are the contract with the host and its clients. docs/internals/architecture.md has the map.
+//! - `structures`: general-purpose data structures and encodings.
+//! - `ids`: dots, sets of dots, state digests and the hybrid logical clock.
+//! - `values`: cells, entry payloads and their JSON representation.
+//! - `wire`: the binary encoding of messages between replicas.
+//! - `store`: a replica's entries and causal context, and the CRDT join.
+//! - `types`: the operations and reads of each CRDT type.
+//! - `views`: incrementally maintained queries.
+//! - `triggers`: actions that run when a value reaches a threshold.
+//! - `api`: HTTP request parsing and response encoding.
+//! - `member`: cluster membership.
+//! - `spread`: dissemination of new writes to all replicas.
+//! - `repair`: anti-entropy and bootstrap.
+//! - `replica`: the state machine that combines these layers.
+//!
+//! The top-level modules define the types that hosts and clients see.
+//! `docs/internals/architecture.md` has an overview.
 
 pub mod api;
 pub mod config;
@@ -39,7 +42,7 @@ mod views;
 mod wire;
 
 pub use dayfly_crypto as keys;
-// What else tests and benchmarks use, without its layer.
+// Modules of private layers, re-exported for tests and benchmarks.
 pub use ids::{clock, digest, dot, intervals};
 pub use spread::snapshot;
 pub use structures::{codec, sketch};

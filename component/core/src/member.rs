@@ -1,6 +1,7 @@
-//! Membership: a replicated map from names to leases, of which the greatest counts.
+//! Cluster membership: a replicated map from replica names to records, in which the greatest record
+//! wins.
 //!
-//! There is no failure detector: an awake replica announces until when it will be awake.
+//! There is no failure detector. Instead, each replica announces the end of its awake period.
 
 pub(crate) mod clocks;
 mod directory;
@@ -17,70 +18,75 @@ pub use directory::MEMBERS_MAX;
 use directory::{Directory, HEAD_BYTES};
 pub(crate) use news::News;
 
-/// The longest lease, so that a wrong clock makes no member immortal.
+/// The maximum length of an awake period, so that a member with a wrong clock still expires.
 pub const LEASE_MAX_MS: u64 = 3_600_000;
 
-/// The name of a replica that was given none, from 55 random bits.
+/// Generates a replica name from 55 random bits.
 pub fn name_from(chance: u64) -> String {
-    // 5 bits a character: as many characters as the table stores inline.
-    let digit = |at| char::from_digit((chance >> (5 * at)) as u32 % 32, 32).expect("it is less than 32");
+    // Each character encodes 5 bits. The name is short enough to be stored inline in the member
+    // table.
+    let digit = |at| char::from_digit((chance >> (5 * at)) as u32 % 32, 32).expect("the digit is below 32");
     (0..HEAD_BYTES).map(digit).collect()
 }
 
-/// Whether a member is awake, by its record and the time.
+/// The liveness of a member, derived from its record and the current time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
-    /// Its lease lasts.
+    /// The member's awake period has not ended.
     Awake,
-    /// Its lease is over, but not longer than the retention.
+    /// The member's awake period has ended, but less than the retention ago.
     Dormant,
-    /// It has said farewell. A member whose retention is over is not in the table at all.
+    /// The member has shut down gracefully. Members past the retention are removed from the table
+    /// instead.
     Gone,
 }
 
-/// The state of a member, as far as its roots show it, and whether it can be asked.
+/// Tracks a member's reported state digests and whether it responds to repair requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Source {
-    /// The latest root that was received from it.
+    /// The latest state digest received from the member.
     told: Option<Digest>,
-    /// The latest root whose state this replica includes.
+    /// The member's latest digest whose state is known to be included in the local state.
     included: Option<Digest>,
-    /// Whether that root was sent by it as combiner.
+    /// Whether the member sent its latest digest in its role as combiner.
     is_combiner: bool,
-    /// Whether it did not answer, and was not heard since.
+    /// Whether the member failed to respond to a request and has sent nothing since.
     is_silent: bool,
-    /// When its latest root was received.
+    /// When the member's latest digest was received.
     heard_at: Timestamp,
-    /// Since when no root was long in coming; 0: since the first.
+    /// The end of the last gap longer than `HEARD_MS` in the member's frames, or 0 if there was
+    /// none.
     steady_since: Timestamp,
 }
 
-/// The table of members, oneself included.
+/// The membership table, which includes the local replica.
 #[derive(Clone, Debug)]
 pub struct Members {
     table: Directory,
-    /// By name; only members that sent a root. With a combiner hardly any other does.
+    /// The sync state of each member that has sent a digest, by name. With a combiner, few members
+    /// do.
     sources: BTreeMap<String, Source>,
     retention_ms: u64,
     skew_ms: u64,
     expire_at: Timestamp,
-    /// The end of the first lease.
+    /// The earliest end of an awake period in the table, used to skip needless expiry scans.
     least_awake_until: Timestamp,
-    /// Members that were not added, since the table was full.
+    /// The number of records that were dropped because the table was full.
     pub refused: u64,
     /// Whether a peer has sent its list of members.
     pub has_list: bool,
-    /// How often this replica has asked for that list outside a repair session.
+    /// How many times this replica has requested the member list outside a repair session.
     pub list_requests: u8,
 }
 
-/// A member heard within this time counts as awake whatever its lease says: its clock may be behind this one.
+/// A member whose digest arrived within this time is treated as awake even if its awake period
+/// seems over, because its clock may be behind ours.
 const HEARD_MS: u64 = 5_000;
-/// How often expired records are dropped. Until then nothing shows them.
+/// The interval at which expired records are purged. Until then they are only hidden.
 const EXPIRE_EVERY_MS: u64 = 10_000;
 
 impl Members {
-    /// An empty table.
+    /// Creates an empty table.
     pub fn new(retention_ms: u64, skew_ms: u64) -> Self {
         Self {
             table: Directory::default(),
@@ -95,19 +101,21 @@ impl Members {
         }
     }
 
-    /// Joins a record that the member itself sent. Gives whether that changed anything. Gossip about an expired member
-    /// does not, since a record carries its own expiry.
+    /// Merges a record that the member sent about itself, and returns whether the record was newer.
+    /// Expired records are ignored, so stale gossip cannot revive a member.
     pub fn observe(&mut self, record: &Record, now: Timestamp) -> bool {
         self.join(&record.name, record.member(false), false, now)
     }
 
-    /// The same for a record from another member.
+    /// Merges a record that another member relayed, and returns whether the record was newer.
     pub fn observe_told(&mut self, name: &str, member: Member<'_>, now: Timestamp) -> bool {
         self.join(name, member, true, now)
     }
 
-    /// In a large cluster this is most of the work of a newcomer, so each record is searched for once.
-    /// `tells_complete`: whether `complete` is known as well.
+    /// Merges a record into the table. `reports_complete` is true if `member.complete` is
+    /// meaningful.
+    ///
+    /// This dominates the cost of bootstrap in a large cluster, so the table is searched only once.
     fn join(&mut self, name: &str, member: Member<'_>, tells_complete: bool, now: Timestamp) -> bool {
         let awake_until = member.awake_until.min(now.plus_ms(LEASE_MAX_MS + self.skew_ms));
         let member = Member { awake_until, ..member };
@@ -119,7 +127,8 @@ impl Members {
             Ok(at) => {
                 let known = self.table.at(at);
                 let is_news = !is_expired && member.order() > known.order();
-                // What the member itself said is preferred. It is looked up only where that makes a difference.
+                // Prefer the member's own report of `complete` to a relayed one. The lookup is lazy
+                // because it only matters if the two differ.
                 let has_told = || self.sources.get(name).is_some_and(|source| source.told.is_some());
                 let is_believed = tells_complete && member.complete != known.complete && !has_told();
                 let complete = if is_believed { member.complete } else { known.complete };
@@ -141,7 +150,8 @@ impl Members {
         }
     }
 
-    /// Notes a frame of a member: whether it is complete, and its root, if that can be compared.
+    /// Records a frame from a member: whether the member is complete, and its digest if that is
+    /// comparable.
     pub fn heard(&mut self, name: &str, complete: bool, root: Option<Digest>, now: Timestamp) {
         if let Ok(at) = self.table.find(name) {
             self.table.set_complete(at, complete);
@@ -160,7 +170,9 @@ impl Members {
         });
     }
 
-    /// Whether a frame of this member cannot have been on its way for so long: it has been heard all the time, or never before.
+    /// Returns whether the member's frames have arrived without a long gap for `for_ms`, which
+    /// rules out that a frame was delayed for that long. Also true for a member that has sent no
+    /// digest yet.
     pub fn is_heard_steadily(&self, name: &str, for_ms: u64, now: Timestamp) -> bool {
         self.sources.get(name).is_none_or(|source| {
             let is_present = source.heard_at == Timestamp(0) || now.since_ms(source.heard_at) <= HEARD_MS;
@@ -168,29 +180,33 @@ impl Members {
         })
     }
 
-    /// Notes that this replica includes the state that a member had at this root.
+    /// Records that the local state includes the state that the member had at digest `root`.
     pub fn include(&mut self, name: &str, root: Digest) {
-        // With a combiner the member may send no later root itself.
+        // Also store the digest as the latest reported, since with a combiner the member may not
+        // send another.
         self.learn(name, |source| Source { told: Some(root), included: Some(root), ..source });
     }
 
-    /// Notes that a root was sent by a combiner. A combiner receives no roots of others, so it has to be asked while
-    /// its root differs, even if its state is included here: the request shows it what it lacks.
+    /// Records that the member sent its latest digest as combiner.
+    ///
+    /// A combiner does not compare the digests of others, so only a repair request shows it that it
+    /// is missing writes. It must get one while its digest differs, even if the local state
+    /// includes its state.
     pub fn heard_combiner(&mut self, name: &str) {
         self.learn(name, |source| Source { included: None, is_combiner: true, ..source });
     }
 
-    /// The latest root of a member that can be asked about it.
+    /// Returns the member's latest digest, or `None` if it has sent none or is unresponsive.
     pub fn told_by(&self, name: &str) -> Option<Digest> {
         self.sources.get(name).filter(|source| !source.is_silent).and_then(|source| source.told)
     }
 
-    /// Notes that a member does not answer. It is not asked until it is heard again.
+    /// Marks a member as unresponsive. It gets no repair requests until it sends another frame.
     pub fn silence(&mut self, name: &str) {
         self.learn(name, |source| Source { is_silent: true, ..source });
     }
 
-    /// Changes the entry of a member, if the table has that member.
+    /// Updates a member's sync state. Does nothing if the member is not in the table.
     fn learn(&mut self, name: &str, change: impl FnOnce(Source) -> Source) {
         if let Some(source) = self.sources.get_mut(name) {
             *source = change(*source);
@@ -202,17 +218,18 @@ impl Members {
         }
     }
 
-    /// Whether the latest root of a member was sent by it as combiner.
+    /// Returns whether the member sent its latest digest in its role as combiner.
     pub fn is_combiner(&self, name: &str) -> bool {
         self.sources.get(name).is_some_and(|source| source.is_combiner)
     }
 
-    /// The latest root of a member whose state this replica includes.
+    /// Returns the member's latest digest whose state the local state is known to include.
     pub fn included(&self, name: &str) -> Option<Digest> {
         self.sources.get(name)?.included
     }
 
-    /// Marks members as included whose latest root satisfies `is_here`, but for combiners.
+    /// Marks each member whose latest digest satisfies `is_here` as included, and passes its name
+    /// to `with`. Combiners are skipped.
     pub fn include_where(&mut self, is_here: impl Fn(Digest) -> bool, mut with: impl FnMut(&str)) {
         for (name, source) in &mut self.sources {
             let Source { told, included, is_combiner, .. } = *source;
@@ -223,7 +240,7 @@ impl Members {
         }
     }
 
-    /// Forgets all roots: those that matter will be sent again.
+    /// Discards all reported digests. Members that still differ will send theirs again.
     pub fn forget_roots(&mut self) {
         self.sources.retain(|_, source| {
             source.told = None;
@@ -232,8 +249,8 @@ impl Members {
         });
     }
 
-    /// Awake members other than `own` that may have writes which a state with this root lacks, by name. `of_all`:
-    /// including those that are not complete.
+    /// Returns the awake peers that may have writes missing from the state with digest `own_root`,
+    /// ordered by name. Bootstrapping peers are returned only if `include_incomplete` is set.
     pub fn with_news<'a>(
         &'a self,
         own: &'a str,
@@ -260,7 +277,8 @@ impl Members {
         })
     }
 
-    /// Forgets a member whose inbox is gone. A farewell is kept, or old gossip could bring its member back.
+    /// Removes a member whose inbox no longer exists. The record of a member that left gracefully
+    /// is kept, or stale gossip could revive it.
     pub fn forget(&mut self, name: &str) {
         if self.table.get(name).is_some_and(|member| !member.left) {
             self.table.remove(name);
@@ -268,7 +286,7 @@ impl Members {
         }
     }
 
-    /// Drops expired records from time to time.
+    /// Purges expired records, at most once per `EXPIRE_EVERY_MS`.
     pub fn expire(&mut self, now: Timestamp) {
         let is_pause = now < self.expire_at && self.expire_at <= now.plus_ms(EXPIRE_EVERY_MS);
         if is_pause || !self.is_expired(self.least_awake_until, now) {
@@ -286,7 +304,7 @@ impl Members {
         expired(awake_until, now, self.retention_ms, self.skew_ms)
     }
 
-    /// Whether a member is awake.
+    /// Returns whether the member is awake, dormant or gone at `now`.
     pub fn presence(&self, member: Member<'_>, now: Timestamp) -> Presence {
         if member.left {
             Presence::Gone
@@ -297,17 +315,18 @@ impl Members {
         }
     }
 
-    /// The member of this name.
+    /// Looks up a member by name.
     pub fn get(&self, name: &str) -> Option<Member<'_>> {
         self.table.get(name)
     }
 
-    /// The members that are not expired, by name.
+    /// Returns the unexpired members, ordered by name.
     pub fn current(&self, now: Timestamp) -> impl Iterator<Item = (&str, Member<'_>)> + '_ {
         self.table.iter().filter(move |(_, member)| !self.is_expired(member.awake_until, now))
     }
 
-    /// A member that does not understand these formats, frozen ones included, if there is one.
+    /// Returns the name of a member, awake or dormant, that cannot decode `formats`, if there is
+    /// one.
     pub fn without(&self, formats: Formats, now: Timestamp) -> Option<&str> {
         if formats == Formats::default() {
             None
@@ -316,32 +335,33 @@ impl Members {
         }
     }
 
-    /// The same for one that does not understand folding, or holds it back.
+    /// Returns the name of a member that does not support folding or has disabled it, if there is
+    /// one.
     pub fn against_folding(&self, now: Timestamp) -> Option<&str> {
         self.whose_host(|host| !Formats::lets_fold(host), now)
     }
 
     fn whose_host(&self, lacks: impl Fn(&str) -> bool + Copy, now: Timestamp) -> Option<&str> {
-        // Members share the texts of their hosts, so this is short.
+        // Fast path: host strings are shared between members, so there are few to check.
         if !self.table.hosts().any(lacks) {
             return None;
         }
         self.current(now).find(|(_, member)| !member.left && lacks(member.host)).map(|(name, _)| name)
     }
 
-    /// How many members the table holds.
+    /// Returns the number of members in the table.
     pub fn len(&self) -> usize {
         self.table.len()
     }
 
-    /// Whether the table is empty.
+    /// Returns whether the table is empty.
     pub fn is_empty(&self) -> bool {
         self.table.len() == 0
     }
 
-    /// The awake members other than `own`, by name.
+    /// Returns the awake members other than `own`, ordered by name.
     pub fn awake_peers<'a>(&'a self, own: &'a str, now: Timestamp) -> impl Iterator<Item = (&'a str, Member<'a>)> + 'a {
-        // An expired member is never awake.
+        // No separate expiry check is needed, since an expired member is never awake.
         let is_awake = move |member| self.presence(member, now) == Presence::Awake;
         self.table.iter().filter(move |(name, member)| is_awake(*member) && *name != own)
     }
@@ -368,7 +388,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever numbers records bring, in any order: the greatest counts, to the last bit.
+        /// The greatest record wins, for any 64-bit incarnation and any order of arrival.
         #[test]
         fn it_is_a_join(told in prop::collection::vec(
             (prop_oneof![0..3_u64, any::<u64>(), u64::MAX - 2..=u64::MAX], any::<bool>(), 0..3_u64), 1..9,
@@ -377,7 +397,7 @@ mod tests {
             for (incarnation, left, lease_ms) in &told {
                 members.observe(&record("a", *incarnation, *left, NOW.plus_ms(*lease_ms)), NOW);
             }
-            let (incarnation, left, lease_ms) = told.into_iter().max().expect("there is one");
+            let (incarnation, left, lease_ms) = told.into_iter().max().expect("the list is not empty");
             let greatest = record("a", incarnation, left, NOW.plus_ms(lease_ms));
             prop_assert_eq!(members.get("a").map(|member| member.record("a")), Some(greatest));
         }
@@ -394,7 +414,7 @@ mod tests {
     fn who_was_silent_may_have_been_held_up_for_as_long() {
         let mut members = Members::new(7_200_000, 2_000);
         let is_steady = |members: &Members, at: u64| members.is_heard_steadily("a", 15_000, NOW.plus_ms(at));
-        assert!(is_steady(&members, 0), "of a newcomer nothing waited");
+        assert!(is_steady(&members, 0), "an unknown member has no backlog");
         members.observe(&record("a", 1, false, NOW.plus_ms(60_000)), NOW);
         for at in (0..20_000).step_by(2_000) {
             members.heard("a", true, Some(Digest([at, 1])), NOW.plus_ms(at));
@@ -402,7 +422,7 @@ mod tests {
         }
         assert!(!is_steady(&members, 40_000));
         members.heard("a", true, Some(Digest::default()), NOW.plus_ms(40_000));
-        assert!(!is_steady(&members, 40_001), "what waited comes all at once");
+        assert!(!is_steady(&members, 40_001), "a backlog may still be arriving");
     }
 
     #[test]
@@ -427,9 +447,9 @@ mod tests {
         members.observe(&told("b", "lambda"), NOW);
         assert_eq!(members.without(Formats::WITH_ENDS, NOW), Some("b"));
         assert_eq!(members.without(Formats::default(), NOW), None);
-        assert_eq!(members.without(Formats::WITH_ENDS, NOW.plus_ms(7_202_001)), None, "it is forgotten");
+        assert_eq!(members.without(Formats::WITH_ENDS, NOW.plus_ms(7_202_001)), None, "the member has expired");
         members.observe(&Record { left: true, ..told("b", "lambda") }, NOW);
-        assert_eq!(members.without(Formats::WITH_ENDS, NOW), None, "it has left");
+        assert_eq!(members.without(Formats::WITH_ENDS, NOW), None, "the member has left");
     }
 
     #[test]
@@ -444,18 +464,18 @@ mod tests {
         let news = |members: &Members| -> Vec<String> {
             members.with_news("a", own, true, NOW).map(|(name, _)| name.to_owned()).collect()
         };
-        assert_eq!(news(&members), ["c", "d"], "neither itself, nor one with the same root, nor one that has left");
+        assert_eq!(news(&members), ["c", "d"], "excludes itself, equal digests and members that left");
 
         members.silence("c");
         assert_eq!(news(&members), ["d"]);
         members.heard("c", true, None, NOW);
         members.heard_combiner("d");
         members.include_where(|root| root == other, |_| ());
-        assert_eq!(news(&members), ["d"], "a combiner is to be asked all the same");
+        assert_eq!(news(&members), ["d"], "a combiner still needs a request");
 
         members.forget("d");
         members.observe(&record("d", 1, false, NOW), NOW);
-        assert!(news(&members).is_empty() && !members.is_combiner("d"), "what was known of it is forgotten");
+        assert!(news(&members).is_empty() && !members.is_combiner("d"), "the sync state was removed");
         assert!(members.awake_peers("a", NOW).map(|(name, _)| name).eq(["b", "c", "d"]));
     }
 }

@@ -1,11 +1,12 @@
-//! Why a request was refused. Nothing of a refused request is applied.
+//! The errors of the HTTP API, with their status codes and messages. A rejected request has no
+//! effect.
 
 use std::borrow::Cow;
 
-/// The longest part of a request that a message repeats, in characters.
+/// The maximum number of characters of client input that an error message quotes.
 const QUOTE_MAX_CHARS: usize = 64;
 
-/// What a request said, quoted for a message; of a long text only the beginning.
+/// Quotes client input for an error message, truncating it if it is long.
 pub fn quoted(text: &str) -> String {
     match text.char_indices().nth(QUOTE_MAX_CHARS) {
         Some((end, _)) => format!("{:?}…", &text[..end]),
@@ -13,7 +14,7 @@ pub fn quoted(text: &str) -> String {
     }
 }
 
-/// JSON as it was sent, for a message; of a long one both ends.
+/// Shortens JSON for an error message, keeping only both ends of a long text.
 pub fn excerpt(json: &str) -> Cow<'_, str> {
     const END_CHARS: usize = 24;
     let head = json.char_indices().nth(END_CHARS).map(|(at, _)| at);
@@ -24,58 +25,58 @@ pub fn excerpt(json: &str) -> Cow<'_, str> {
     }
 }
 
-/// A refusal, as `docs/reference/http-api.md` lists them.
+/// The reason why a request was rejected. `docs/reference/http-api.md` lists the error codes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// The body is not JSON, or nests too deep.
     BadJson(String),
-    /// The request has the wrong form.
+    /// The request is malformed.
     BadRequest(String),
-    /// The key's name is out of bounds.
+    /// The key name is invalid.
     BadKey(String),
-    /// There is no type of this name.
+    /// The request names an unknown data type.
     UnknownType(String),
     /// The `dayfly-context` or `dayfly-after` header is malformed or would hold too many writers.
     BadContext(String),
-    /// The cluster asks for an access token, and there is none.
+    /// The cluster requires an access token, but the request has none.
     NoToken,
-    /// The access token is not valid, for this reason.
+    /// The access token is invalid. Holds the reason.
     BadToken(String),
-    /// The access token does not permit this.
+    /// The access token does not permit the request.
     Forbidden(String),
-    /// This replica cannot open the frames of the others.
+    /// This replica cannot decrypt the frames of its peers.
     WrongKey,
     /// The key has no live entry.
     NoSuchKey,
-    /// There is nothing at this path.
+    /// The path matches no route.
     NoSuchPath,
-    /// The path has more segments than that of a key: a `/` of the key's name was not encoded.
+    /// The path has too many segments because a `/` in the key name was not percent-encoded.
     SlashInKey,
-    /// The path takes other methods; the text is for the `allow` header.
+    /// The route does not support the method. Holds the value of the `allow` header.
     BadMethod(String),
-    /// A counter would leave its bounds.
+    /// The operation would overflow a counter.
     Overflow,
-    /// The register has this value already.
+    /// A write-once register is already set. Holds its value.
     AlreadySet(String),
-    /// A bounded counter is less than the decrement.
+    /// The decrement exceeds the value of a bounded counter.
     Insufficient(String),
-    /// The rights for a decrement are not to be had at present.
+    /// The replica cannot currently acquire the rights to decrement a bounded counter.
     NoRights,
-    /// The lease for a decrement is under way, as the claim with this number.
+    /// The counter lease for a decrement is still pending. Holds the number of the claim.
     Leasing(u64),
     /// No view has this name.
     NoSuchView,
     /// No trigger has this name.
     NoSuchTrigger,
-    /// A view cannot be computed as it is defined, for this reason.
+    /// The view's definition cannot be evaluated. Holds the reason.
     BrokenView(String),
-    /// A view takes more memory than a replica gives it.
+    /// A view exceeds the replica's memory limit.
     ViewTooLarge,
     /// The idempotency key was used for another request.
     KeyReused,
     /// The client of a sequenced key has already used a higher number.
     KeyOutdated,
-    /// A member runs an earlier version, which would drop what this writes.
+    /// The write needs a format that a member cannot decode. Holds that member's name.
     NotAllUnderstand(String),
     /// One operation's payload is too large.
     PayloadTooLarge,
@@ -83,32 +84,32 @@ pub enum Refusal {
     BatchTooLarge,
     /// The body is too large.
     BodyTooLarge,
-    /// The keys asked for have too much in them for one answer.
+    /// The requested values exceed the size limit of a response.
     AnswerTooLarge,
-    /// The value of one key exceeds the same limit.
+    /// The value of a single key exceeds the size limit of a response.
     ValueTooLarge,
-    /// The body is not JSON by its content type.
+    /// The content type of the request is not JSON.
     BadContentType,
-    /// The type has no such operation.
+    /// The data type does not support the operation.
     WrongOperation(String),
     /// The operation's argument is of the wrong kind.
     BadValue(String),
-    /// This replica has not seen what the request asks for.
+    /// This replica has not yet received the writes that the request depends on.
     NotYet,
-    /// Too many writes wait for the broker.
+    /// Too many writes are waiting for the broker.
     Busy,
-    /// The store is at its bound.
+    /// The store has reached its size limit.
     StoreFull,
-    /// The idempotency keys of callers have used up their budget.
+    /// Client-supplied idempotency keys have used up their memory budget.
     KeysFull,
-    /// An operation of a batch was refused, at this index.
+    /// The operation at this index of a batch was rejected.
     InBatch(usize, Box<Refusal>),
-    /// The operation of this field of a map was refused.
+    /// The operation on this field of a map was rejected.
     InField(String, Box<Refusal>),
 }
 
 impl Refusal {
-    /// The HTTP status and the code.
+    /// Returns the HTTP status and the machine-readable error code.
     pub fn status_and_code(&self) -> (u16, &'static str) {
         match self {
             Self::BadJson(_) => (400, "bad_json"),
@@ -147,7 +148,7 @@ impl Refusal {
         }
     }
 
-    /// Whether a request that was accepted once can get this error when it is sent again, because
+    /// Returns whether the retry of a request that already succeeded can get this error, because
     /// time has passed or the data has changed.
     pub(crate) fn may_follow_from_earlier_attempt(&self) -> bool {
         match self {
@@ -159,7 +160,7 @@ impl Refusal {
         }
     }
 
-    /// What is wrong and what to do.
+    /// Returns the message for the client, which explains the error and how to resolve it.
     pub fn message(&self) -> String {
         match self {
             Self::BadJson(text)
@@ -203,10 +204,7 @@ impl Refusal {
             }
             Self::Overflow => "the operation would overflow the counter, so it was not applied".into(),
             Self::AlreadySet(value) => {
-                format!(
-                    "the ivar cannot be set again until it is deleted: it has the value {} already",
-                    excerpt(value)
-                )
+                format!("the ivar cannot be set again until it is deleted: it has the value {} already", excerpt(value))
             }
             Self::NotAllUnderstand(members) => format!(
                 "this request needs a feature that every member must support, but {members} runs an \

@@ -1,12 +1,17 @@
-//! The requesting side of anti-entropy repair and of bootstrap, which are one protocol.
+//! The requesting side of anti-entropy repair and of bootstrap, which share one protocol.
 //!
-//! A session requests the differences in some ranges of dots and keeps the ranges that are still *pending*. Each piece
-//! of a response names the range that it covers, which is then taken off. So a lost piece is just a range that stays
-//! pending, and an interrupted session is resumed at any time, with any peer.
+//! A session requests the differences in some ranges of dots and tracks the ranges that are still
+//! *pending*. Each piece of a response names the range that it covers, which is then removed from
+//! the pending set. A lost piece simply leaves its range pending, so an interrupted session can
+//! resume at any time and with any peer.
 //!
-//! There are three kinds of session. *Fetch*: everything, for a newcomer; the first response brings an outline, by which the rest
-//! is split and requested from several peers at once. *Sketch*: what a small sketch of the state shows to be missing. *Describe*:
-//! the exact difference, when it is too large for the sketch; one session for each part of the state.
+//! There are three kinds of session:
+//!
+//! - *Fetch* requests all entries, for bootstrap. The first response includes an outline of the
+//!   state, which is used to split the rest among several peers.
+//! - *Sketch* requests the entries that a small sketch of the local state shows to be missing.
+//! - *Describe* requests the exact difference when it is too large for the sketch, with one session
+//!   for each part of the state.
 
 pub mod holdback;
 mod pace;
@@ -33,25 +38,29 @@ use search::Search;
 pub use search::{LOADING_MS, LOADING_TOLD_MS};
 use session::{Kind, Session, Wording};
 
-/// The most concurrent sessions; further ranges wait.
+/// The maximum number of concurrent sessions. Further ranges wait in the backlog.
 pub const SESSIONS_MAX: usize = 8;
-/// The first timeout of a request.
+/// The initial timeout of a request.
 const PATIENCE_MS: u64 = 1_000;
-/// After a freeze a session repeats no request for so long: the response may wait in the inbox.
+/// How long a session delays retries after a freeze, since the response may be waiting in the
+/// inbox.
 const DRAIN_MS: u64 = 250;
-/// The greatest lag of an awake replica behind its inbox. Once the inbox of a newcomer is older than that, equal roots
-/// prove that nothing is missing: what the peer has yet to receive is in the inbox of the newcomer as well.
+/// The maximum time by which an awake replica lags behind its inbox.
+///
+/// Once a bootstrapping replica's inbox is older than this, equal digests prove that it is missing
+/// nothing: any frame that the peer has yet to read is in both inboxes.
 const BEHIND_MS: u64 = 10_000;
-/// The most peers that are remembered to run an earlier version.
+/// The maximum number of peers remembered as not supporting fast-path repair.
 const EARLIER_MAX: usize = 64;
-/// When a peer is heard again, an unanswered request is repeated after so long.
+/// The delay before a timed-out request is retried once its peer sends a frame again.
 const RENEW_MS: u64 = 500;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bounds {
-    /// The most bytes of the response to one request.
+    /// The maximum size of the response to one request, in bytes.
     pub repair_bytes: u32,
-    /// How long a newcomer waits for a response before it takes the database for new.
+    /// How long a bootstrapping replica waits for a response before it assumes that the database is
+    /// new.
     pub bootstrap_ms: u64,
     pub has_log: bool,
 }
@@ -59,54 +68,62 @@ pub struct Bounds {
 #[derive(Clone, Debug, Default)]
 pub struct Repair {
     bounds: Bounds,
-    /// Whether this replica has the whole database, as far as it can know.
+    /// Whether bootstrap has finished, so that this replica has the whole database as far as it
+    /// knows.
     complete: bool,
-    /// Whether nobody could hand over the database, so that the log is to be read.
+    /// Whether bootstrap must replay the broker log because no peer could supply the database.
     wants_replay: bool,
     sessions: Vec<Session>,
-    /// Ranges that wait for a session, each with the peer to ask; `None`: any.
+    /// The ranges that are waiting for a free session, each with the peer to query (`None` for any
+    /// peer).
     backlog: VecDeque<(Kind, Range, Option<String>)>,
     held: Holdback,
     pace: Pace,
     suspicion: Suspicion,
-    /// Peers that did not answer.
+    /// The peers whose requests timed out since the last call of `take_unresponsive`.
     silent: Vec<String>,
-    /// Peers that answered only the long form of a request: their version does not have the short one. At most [`EARLIER_MAX`].
+    /// The peers that responded only to the full form of a request, because their version lacks
+    /// fast-path repair. Holds at most [`EARLIER_MAX`].
     earlier: BTreeSet<String>,
-    /// Whether to have the combiner send its root: some peer differs, and none or too many are known that may have what is missing.
+    /// Whether to prompt the combiner to broadcast its digest. Set when a peer differs but there is
+    /// no single candidate to repair from.
     wants_telling: bool,
-    /// Whether that was done for the last difference.
+    /// Whether the combiner was already prompted for the latest digest mismatch.
     has_told: bool,
-    /// A newcomer's search for a replica that has the database.
+    /// The search for a complete replica to bootstrap from.
     search: Search,
-    /// Whether the search ended without one.
+    /// Whether the search ended without finding a complete replica.
     found_nobody: bool,
-    /// The ranges for which this newcomer still lacks a response from a complete replica to a request that went through
-    /// the inbox of that replica.
+    /// The ranges that bootstrap has not yet confirmed by a request through the inbox of a complete
+    /// replica.
     ///
-    /// A request to `anyone` overtakes what still waits in the inbox of its receiver. So the response may lack writes
-    /// that were published before this replica had an inbox, and the replicas that have them may be gone soon. A
-    /// request through the inbox is answered after those writes were received.
+    /// A request to `anyone` overtakes the frames in the responder's inbox. Its response may
+    /// therefore lack writes that were published before this replica had an inbox, and the replicas
+    /// that have them may be gone soon. A request through the inbox is handled only after those
+    /// writes.
     untold: Ranges,
-    /// Whether the last response is complete, and all removals in it were applied. What the server removed meanwhile
-    /// reaches the inbox of this replica too.
+    /// Whether the last response arrived in full and all of its removals were applied. Later
+    /// removals by the responder reach this replica's inbox directly.
     has_removed_all: bool,
-    /// When this newcomer first woke. Its inbox existed by then.
+    /// When this replica first woke. Its inbox has existed at least since then.
     joined_at: Option<Timestamp>,
-    /// The next peer to ask through its inbox: a complete one whose state is included here.
+    /// The complete peer to query next through its inbox, in order to confirm the bootstrap.
     to_confirm: Option<String>,
-    /// Whether only some pieces of a response were received so far, or will ever be.
+    /// Whether only some pieces of a response have been applied, because the rest is pending or
+    /// lost.
     is_partial: bool,
-    /// Whether, since repair was last idle, a session was given up half-way, or removals were left out.
+    /// Whether a session was abandoned halfway, or removals were skipped, since repair was last
+    /// idle.
     was_given_up: bool,
-    /// The greatest number of entries that a peer reported.
+    /// The largest entry count that a peer has reported, used to show bootstrap progress.
     pub expected_entries: u64,
     pub received_bytes: u64,
     pub asked: u64,
 }
 
 impl Repair {
-    /// For the founder of a cluster: complete, unless there is a log to be read.
+    /// Creates the repair state for the founder of a cluster, which starts complete unless it has a
+    /// broker log to replay.
     pub fn founder(bounds: Bounds) -> Self {
         Self {
             bounds,
@@ -122,22 +139,25 @@ impl Repair {
         Self { complete: false, wants_replay: false, ..Self::founder(bounds) }
     }
 
-    /// For a replica that was complete before it moved to this instance.
+    /// Creates the repair state for a replica that was already complete before its instance was
+    /// recycled.
     pub fn complete(bounds: Bounds) -> Self {
         Self { complete: true, wants_replay: false, ..Self::founder(bounds) }
     }
 
-    /// Whether this replica has the whole database, as far as it can know.
+    /// Returns whether bootstrap has finished, so that this replica has the whole database as far
+    /// as it knows.
     pub fn is_complete(&self) -> bool {
         self.complete
     }
 
-    /// Whether nobody could hand over the database, so that the log is to be read.
+    /// Returns whether bootstrap must replay the broker log because no peer could supply the
+    /// database.
     pub fn wants_replay(&self) -> bool {
         self.wants_replay
     }
 
-    /// The log has been read to its end: what it told is the database.
+    /// Completes a bootstrap from the broker log after the whole log has been replayed.
     pub fn end_replay(&mut self) {
         if std::mem::take(&mut self.wants_replay) {
             self.finish_bootstrap();
@@ -148,7 +168,7 @@ impl Repair {
         self.sessions.is_empty() && self.backlog.is_empty()
     }
 
-    /// Whether the state may hold only a part of some write, without the removals that belong to it.
+    /// Returns whether the state may hold part of a write without the removals that belong to it.
     pub fn is_partial(&self) -> bool {
         self.is_partial
     }
@@ -161,7 +181,7 @@ impl Repair {
         self.sessions.iter().map(|session| session.pending.len()).sum::<usize>() + self.backlog.len()
     }
 
-    /// When [`Self::tick`] has something to do.
+    /// Returns when [`Self::tick`] next has work to do.
     pub fn due(&self) -> Option<Timestamp> {
         let has_room = self.sessions.len() < SESSIONS_MAX && !self.backlog.is_empty();
         let renew = self.sessions.iter().map(|session| session.renew_at).chain(has_room.then_some(Timestamp(0))).min();
@@ -171,11 +191,12 @@ impl Repair {
         [renew, check, confirm, give_up].into_iter().flatten().min()
     }
 
-    /// Has a newcomer request the database, and resumes what is pending.
+    /// Starts bootstrap if it is needed, or resumes the pending sessions, at the start of an awake
+    /// period.
     pub fn wake(&mut self, turn: &mut Turn<'_>, store: &Store) {
         self.joined_at.get_or_insert(turn.now);
         if self.complete || self.wants_replay || !self.is_idle() {
-            // The responses to earlier requests may wait in the inbox.
+            // Delay retries, since responses to earlier requests may be waiting in the inbox.
             self.pace.pause();
             let drained_at = self.pace.timeout(DRAIN_MS, turn.now);
             self.sessions.iter_mut().for_each(|session| session.renew_at = drained_at);
@@ -188,7 +209,8 @@ impl Repair {
         self.sessions.iter_mut().for_each(|session| session.members = true);
     }
 
-    /// Postpones all timeouts after a pause of the process: responses may wait in the inbox.
+    /// Postpones all timeouts after the process was paused, since responses may be waiting in the
+    /// inbox.
     pub fn stood_still(&mut self, now: Timestamp) {
         let drained_at = self.pace.timeout(DRAIN_MS, now);
         self.sessions.iter_mut().for_each(|session| session.renew_at = session.renew_at.max(drained_at));
@@ -199,36 +221,38 @@ impl Repair {
         self.suspicion.due().is_some()
     }
 
-    /// Peers whose difference is still to be looked into.
+    /// Returns the peers whose digest mismatch has not been investigated yet.
     pub fn suspected(&self) -> impl ExactSizeIterator<Item = &str> {
         self.suspicion.peers()
     }
 
-    /// Notes that the root of a peer differs, though all its writes should have been received.
+    /// Records that a peer's digest differs although all of its writes should have arrived.
     pub fn suspect(&mut self, peer: &str, turn: &mut Turn<'_>) {
         self.suspicion.suspect(peer, turn);
     }
 
-    /// The same, but gives the peer so much more time, since its next frame may bring the missing writes.
+    /// Like `suspect`, but waits an extra `next_ms` because the peer's next frame may bring the
+    /// missing writes.
     pub fn suspect_after(&mut self, peer: &str, next_ms: u32, turn: &mut Turn<'_>) {
         self.suspicion.suspect_after(peer, next_ms, turn);
     }
 
-    /// Has peers that differ asked now.
+    /// Makes a repair due immediately if any peer's digest differs.
     pub fn hurry(&mut self, now: Timestamp) {
         self.suspicion.hurry(now);
     }
 
-    /// Notes that this state includes that of a peer.
+    /// Clears a peer's digest mismatch because the local state includes the peer's state.
     pub fn dismiss(&mut self, peer: &str) {
         self.suspicion.agree(peer);
     }
 
-    /// Notes that a peer has the same root. `complete`: whether the peer is complete.
+    /// Records that a peer has the same digest, which may finish bootstrap if the peer is
+    /// `complete`.
     pub fn agree(&mut self, peer: &str, complete: bool, now: Timestamp) {
         self.suspicion.agree(peer);
         if complete && !self.complete && self.joined_at.is_some_and(|at| now.since_ms(at) >= BEHIND_MS) {
-            // The first request stays open, since its response also lists the members.
+            // Keep the first request open, since its response also carries the member list.
             self.sessions.retain(|session| session.members && !session.is_begun);
             self.backlog.clear();
             self.is_partial = false;
@@ -243,7 +267,8 @@ impl Repair {
         }
     }
 
-    /// The inbox of a peer is gone: has its ranges requested from others now, unless only that peer had what was missing.
+    /// Handles the loss of a peer's inbox by retrying its sessions with other peers. Sessions for
+    /// writes that only this peer had are dropped.
     pub fn lose_peer(&mut self, name: &str, now: Timestamp) {
         let complete = self.complete;
         let (was_given_up, silent) = (&mut self.was_given_up, &mut self.silent);
@@ -262,7 +287,8 @@ impl Repair {
         });
     }
 
-    /// A peer was heard: repeats an unanswered request to it soon, in place of giving it up.
+    /// Records a frame from a peer. A timed-out request to that peer is retried soon instead of
+    /// being abandoned.
     pub fn hear(&mut self, peer: &str, now: Timestamp) {
         for session in self.sessions.iter_mut().filter(|session| session.tries > 1) {
             if session.peer.as_deref() == Some(peer) {
@@ -277,7 +303,8 @@ impl Repair {
         std::mem::take(&mut self.silent)
     }
 
-    /// Whether the combiner should send its root now, since that shows best who differs. Then resets this.
+    /// Returns and clears the flag that prompts the combiner to broadcast its digest, which reveals
+    /// the peers that really differ.
     pub fn take_wants_telling(&mut self) -> bool {
         std::mem::take(&mut self.wants_telling)
     }
@@ -302,12 +329,13 @@ impl Repair {
         });
     }
 
-    /// Notes the outcome of a publish, which may be that of a request.
+    /// Passes a publish outcome to the bootstrap search, which waits for its request to be
+    /// confirmed.
     pub fn settle(&mut self, receipt: Receipt, now: Timestamp) {
         self.search.settle(receipt, now);
     }
 
-    /// Notes whether a peer is still loading stored state: a newcomer waits for it.
+    /// Records whether a peer is still loading a checkpoint. Bootstrap waits for such peers.
     pub fn hear_loading(&mut self, name: &str, is_loading: bool, now: Timestamp) {
         if !self.complete {
             self.search.hear_loading(name, is_loading, now);

@@ -1,12 +1,12 @@
-//! A replica: calls in, effects out.
+//! The replica state machine: each call takes an event and returns effects for the host.
 //!
-//! `node` has what all features share. Each feature has a module that owns its state and borrows
-//! the node: `repair`, `combiner`, `expiry`, `idempotency`, `corrections`, `folding`, `views`,
-//! `triggers`, `leases`, `watches`, `tokens`, `sealing` and `journal`.
+//! `node` holds the state that all features share. Each feature has a module that owns its state
+//! and borrows the node: `repair`, `combiner`, `expiry`, `idempotency`, `corrections`, `folding`,
+//! `views`, `triggers`, `leases`, `watches`, `tokens`, `sealing` and `journal`.
 //!
 //! [`Replica`] only routes events to the features, in the right order. Its methods are grouped by
 //! the kind of event: the lifecycle here, frames in `incoming`, timers in `deadlines`, HTTP in
-//! `requests`, checkpoints and the log in `stored`, instance recycling in `moving`, and the
+//! `requests`, checkpoints and the log in `stored`, instance recycling in `recycling`, and the
 //! remaining WIT interfaces in `interfaces`.
 
 mod combiner;
@@ -58,11 +58,45 @@ use sealing::Sealing;
 use triggers::TriggerRunner;
 use watches::Watches;
 
-/// After a longer pause between calls a replica reads its inbox before it repeats any request.
+/// After a longer gap between calls, the replica drains its inbox before it retries any repair
+/// request.
 const STILL_MS: u64 = 1_000;
-/// How long after waking a replica sends its root: time to drain its inbox, and less than a repair of the others waits.
+/// The delay between waking and broadcasting the state digest. It is long enough to drain the
+/// inbox, and shorter than the delay before peers start a repair.
 const WAKE_BEAT_MS: u64 = 250;
-/// A live replica.
+/// A running replica of the database.
+///
+/// A replica performs no I/O. The host calls a method for each event, passes the time and a source
+/// of randomness, and carries out the effects that the method returns.
+///
+/// # Examples
+///
+/// ```
+/// use dayfly_core::config::Config;
+/// use dayfly_core::http::Request;
+/// use dayfly_core::replica::Replica;
+/// use dayfly_core::time::{Timestamp, Turn};
+///
+/// // A real host passes its wall clock and a secure RNG.
+/// let mut turn = Turn { now: Timestamp(1_800_000_000_000), chance: &mut || 42 };
+///
+/// // With `bootstrap_ms: 0`, the replica founds a new database.
+/// let config = Config { bootstrap_ms: 0, ..Config::usual("example") };
+/// let (mut replica, _effects) = Replica::start(config, &mut turn)?;
+///
+/// let request = Request {
+///     method: "POST".into(),
+///     path: "/v1/data/gcounter/visits".into(),
+///     body: br#"{"increment":3}"#.to_vec(),
+///     ..Request::default()
+/// };
+/// let response = replica.invoke(&request, &mut turn);
+/// assert_eq!(response.body, br#"{"key":"visits","type":"gcounter","value":3}"#);
+///
+/// // The host publishes the frames, and responds once the broker has confirmed `after`.
+/// assert!(response.effects.frames.iter().any(|frame| Some(frame.id) == response.after));
+/// # Ok::<(), dayfly_core::config::ConfigError>(())
+/// ```
 pub struct Replica {
     node: Node,
     anti_entropy: AntiEntropy,
@@ -84,20 +118,20 @@ pub struct Replica {
     calls: CallHistory,
 }
 
-/// What the replica remembers of the host's calls.
+/// Bookkeeping about the host's calls, used to detect freezes and to acknowledge messages.
 #[derive(Default)]
 struct CallHistory {
     last_at: Timestamp,
-    /// When the replica wanted its next call. `None` while it is dormant.
+    /// The deadline that the replica set for its next call. `None` while it is dormant.
     wanted_at: Option<Timestamp>,
-    /// Whether the present call began a new incarnation.
+    /// Whether the current call began a new incarnation.
     has_restarted: bool,
     /// The number of messages received since the start.
     messages: u64,
 }
 
 impl Replica {
-    /// Begins an incarnation.
+    /// Validates the configuration and starts a replica with an empty store.
     pub fn start(config: Config, turn: &mut Turn<'_>) -> Result<(Self, Effects), ConfigError> {
         config.check()?;
         let mut replica = Self {
@@ -122,31 +156,32 @@ impl Replica {
         Ok((replica, effects))
     }
 
-    /// The replica's name.
+    /// Returns the replica's name.
     pub fn name(&self) -> &str {
         &self.node.name
     }
 
-    /// Greater than in any earlier incarnation of the same name, as far as clocks are right.
+    /// Returns the incarnation number, which exceeds that of any earlier replica with this name if
+    /// clocks are correct.
     pub fn incarnation(&self) -> u64 {
         self.node.incarnation
     }
 
-    /// The state. For tests.
+    /// Returns the store, for inspection by tests.
     pub fn store(&self) -> &Store {
         &self.node.store
     }
 
-    /// Begins or prolongs an awake period.
+    /// Starts or extends an awake period, and announces it to the cluster.
     pub fn wake(&mut self, awake_until: Timestamp, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
         let was_awake = self.node.is_awake;
         self.node.is_awake = true;
         self.node.loading.announce_at = None;
         if std::mem::take(&mut self.node.has_left) {
-            // The farewell was that of the incarnation, so a new one begins.
+            // The leave message ended the previous incarnation, so begin a new one.
             self.node.incarnation = turn.now.0.max(self.node.incarnation + 1);
-            // It had no inbox meanwhile.
+            // The replica had no inbox after it left, so it may have missed frames.
             self.node.inbox_check.doubt();
         }
         self.node.awake_until = awake_until.min(turn.now.plus_ms(LEASE_MAX_MS)).max(turn.now);
@@ -157,14 +192,15 @@ impl Replica {
         self.node.announce(body, turn);
         if is_new_period {
             self.node.repair.wake(turn, &self.node.store);
-            // By then the inbox is drained, and the root can be compared. A combiner sends its root in any case.
+            // Broadcast the digest once the inbox is drained and the digest is comparable. With a
+            // combiner this is unnecessary, since the combiner sends its own.
             self.node.broadcast.beat_at = self.node.is_direct(turn.now).then(|| turn.now.plus_ms(WAKE_BEAT_MS));
         }
         self.work(turn);
         self.effects(turn)
     }
 
-    /// Does what is due.
+    /// Runs the timers that are due.
     pub fn tick(&mut self, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
         self.work(turn);
@@ -173,7 +209,7 @@ impl Replica {
         self.effects(turn)
     }
 
-    /// Sends the burst of writes without waiting for more.
+    /// Sends the current write batch without waiting for more writes.
     pub fn send_burst(&mut self, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
         if self.node.overlay.is_none() {
@@ -183,7 +219,7 @@ impl Replica {
         self.effects(turn)
     }
 
-    /// Ends an awake period.
+    /// Ends the awake period and sends all pending frames, in preparation for a freeze.
     pub fn suspend(&mut self, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
         self.send_waiting(turn);
@@ -195,22 +231,23 @@ impl Replica {
         self.effects(turn)
     }
 
-    /// Sends all that waits, before a freeze or a farewell: it may be the last chance.
+    /// Sends all pending work before a freeze or shutdown, since the replica may never run again.
     fn send_waiting(&mut self, turn: &mut Turn<'_>) {
-        // Failed frames, before their time.
+        // Resend failed frames without waiting for their backoff.
         self.node.send_again(Timestamp(u64::MAX), turn);
-        // As combiner, the shares of others.
+        // If this replica is the combiner, publish the collected shares.
         self.combiner.send_gathered(&mut self.node, turn);
-        // Leases, so that no rights are locked.
+        // Release counter leases, so that no rights stay locked.
         self.claims.end_claims(&mut self.node, true, turn);
-        // Bounds that perhaps no other replica has seen reached.
+        // Request due triggers, since no other replica may have seen their thresholds reached.
         self.triggers.ask_to_fire(&mut self.node, &self.views, &self.corrections, true, turn);
-        // Own writes.
+        // Make the pending corrections and flush all local writes.
         self.corrections.make(&mut self.node, &mut self.idempotency, Timestamp(u64::MAX), turn);
         self.node.flush_all(turn);
     }
 
-    /// Says farewell.
+    /// Shuts down gracefully: sends all pending frames, transfers writer ids and broadcasts a leave
+    /// message.
     pub fn leave(&mut self, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
         self.send_waiting(turn);
@@ -224,7 +261,7 @@ impl Replica {
         self.effects(turn)
     }
 
-    /// Takes in frames.
+    /// Handles encoded frames received from the broker.
     pub fn receive(&mut self, bodies: &[Vec<u8>], turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
         for body in bodies {
@@ -241,7 +278,7 @@ impl Replica {
         self.effects(turn)
     }
 
-    /// Takes in the outcomes of publishes.
+    /// Handles the publish outcomes of frames that earlier calls returned.
     pub fn settle(&mut self, receipts: &[Receipt], turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
         for receipt in receipts {
@@ -252,7 +289,7 @@ impl Replica {
             self.node.repair.settle(*receipt, turn.now);
             self.claims.settle(&mut self.node, *receipt, turn);
             if self.node.log.settle(*receipt, turn.now) {
-                // Announces the new snapshot.
+                // A snapshot has completed. Announce it with an immediate heartbeat.
                 self.node.broadcast.beat_at = Some(turn.now);
             }
         }
@@ -260,7 +297,7 @@ impl Replica {
         self.effects(turn)
     }
 
-    /// Answers a request.
+    /// Handles an HTTP request and returns the response.
     pub fn invoke(&mut self, request: &Request, turn: &mut Turn<'_>) -> Response {
         self.begin(turn);
         self.node.follow_ledger();
@@ -285,7 +322,8 @@ impl Replica {
         Response { status: answer.status, headers: answer.headers, body: answer.body, after, effects }
     }
 
-    /// Begins every call, and notices freezes.
+    /// Runs at the start of every call, to detect freezes and broker outages and to advance the TTL
+    /// clock.
     fn begin(&mut self, turn: &mut Turn<'_>) {
         let pause_ms = turn.now.since_ms(self.calls.last_at);
         self.calls.last_at = turn.now;
@@ -309,7 +347,7 @@ impl Replica {
         self.collector.advance_time(&mut self.node, turn.now);
     }
 
-    /// Starts over after a freeze beyond the retention, since the inbox has expired.
+    /// Resets the replica after a freeze longer than the retention, since its inbox has expired.
     fn restart(&mut self, turn: &mut Turn<'_>) {
         let unsettled = self.node.reincarnate(turn);
         self.claims.start_anew(&unsettled);
@@ -320,7 +358,8 @@ impl Replica {
         self.journal = Journal::default();
         self.views = Views::new(self.node.config.store_bytes);
         self.triggers.restart();
-        // The next combiner has the unacknowledged messages.
+        // The collected shares were never acknowledged, so the broker redelivers them to the next
+        // combiner.
         self.combiner = Combiner::default();
         self.anti_entropy.restart();
         if !self.log_check.is_done() {
@@ -328,7 +367,7 @@ impl Replica {
         }
     }
 
-    /// Whether nothing is unfinished here, or waited for by others.
+    /// Returns whether the replica has no unfinished work, either for itself or for its peers.
     fn has_nothing_under_way(&self) -> bool {
         self.node.repair.is_complete()
             && self.node.repair.is_idle()
@@ -346,7 +385,7 @@ impl Replica {
             && self.folding.is_idle(&self.node)
     }
 
-    /// Ends a call: what the host has to do.
+    /// Runs at the end of every call, and collects the effects for the host.
     fn effects(&mut self, turn: &mut Turn<'_>) -> Effects {
         self.corrections.plan(&mut self.node, &mut self.idempotency, turn);
         self.run_programs(turn);

@@ -1,11 +1,14 @@
-//! How new writes reach all replicas. Each waits in the [`outbox`] until the broker has it, and goes one of three ways:
+//! Dissemination of new writes. A write stays in the [`outbox`] until the broker confirms it, and
+//! reaches the other replicas in one of three modes:
 //!
-//! - *directly*: every replica sends its writes to everyone;
-//! - *combined*, where many are awake: all send to one replica, which joins what it gets and sends that to everyone
-//!   ([`combining`]; [`share_watch`] notices if it does not);
-//! - *along an overlay*, if the host has named neighbours: each replica sends to those alone, and they pass it on ([`overlay`]).
+//! - *Direct*: every replica broadcasts its own writes.
+//! - *Combined*, when many replicas are awake: all send to one replica, which broadcasts the join
+//!   ([`combining`]). [`share_watch`] detects a combiner that hangs.
+//! - *Overlay*, when the host has set neighbours: each replica sends only to its neighbours, which
+//!   forward the writes ([`overlay`]).
 //!
-//! A broker may also keep what was sent to everyone, as a log ([`snapshot`]; [`log_check`] fills one that the broker has lost).
+//! The broker may also keep all broadcasts in a log. [`snapshot`] writes the full state to it, and
+//! [`log_check`] refills a log that the broker has lost.
 
 pub mod combining;
 pub mod log_check;

@@ -1,5 +1,7 @@
-//! What replicas send each other, as bytes. A [`frame`] is one message; most of it is a [`chunk`] of the state, or one of the shorter
-//! encodings for receivers that know its writers already ([`brief`], [`tally`]).
+//! The binary encoding of messages between replicas.
+//!
+//! A [`frame`] is one message. Its payload is usually a delta, encoded as a [`chunk`] or in a
+//! shorter form for receivers that already know its writers ([`brief`], [`tally`]).
 
 pub mod brief;
 pub mod chunk;

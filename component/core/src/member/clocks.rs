@@ -1,29 +1,32 @@
-//! The clock offsets of other replicas, measured by their requests: they are shown to people, and tell a replica whose own clock is far
-//! ahead, so that it does not end too early what was to last for a while.
+//! Estimates the clock offsets of peers from their repair messages.
+//!
+//! The offsets appear in the status. They also let a replica detect that its own clock is far
+//! ahead, so that it does not expire items early.
 
 use std::collections::BTreeMap;
 
 use crate::time::Timestamp;
 
-/// The most offsets kept.
+/// The maximum number of peers whose offset is tracked.
 const CLOCKS_MAX: usize = 64;
-/// The age at which an offset is replaced by the next sample. Until then the least delayed sample counts.
+/// The age at which an offset is replaced by the next sample. Until then, the least delayed sample
+/// wins.
 const SAMPLE_MS: u64 = 300_000;
 
-/// How long after resuming a replica may still be receiving frames that have waited for it.
+/// How long after resuming a replica may still receive frames that were queued during the pause.
 const BACKLOG_MS: u64 = 3_000;
 
-/// An offset beyond this is not taken for the delay of a frame.
+/// An offset larger than this cannot be explained by message delay.
 const FAR_MS: u64 = 300_000;
 /// How closely a second sample has to agree with an offset to confirm it.
 const AGREEMENT_MS: u64 = 250;
 
 #[derive(Clone, Copy, Debug)]
 struct Offset {
-    /// Negative if the clock is behind.
+    /// How far the peer's clock is ahead of ours. Negative if it is behind.
     ahead_ms: i64,
     measured_at: Timestamp,
-    /// Whether a later frame has shown the same offset, which a delay would hardly do.
+    /// Whether a later frame showed the same offset, which makes message delay an unlikely cause.
     is_confirmed: bool,
 }
 
@@ -35,13 +38,14 @@ pub struct Clocks {
 }
 
 impl Clocks {
-    /// Ignores the samples of the next moments. A frame that has waited in the inbox would make its
-    /// sender's clock seem behind, and items would then expire late.
+    /// Ignores negative samples for the next `BACKLOG_MS`. A frame that has waited in the inbox
+    /// would make its sender's clock seem behind, and items would then expire late.
     pub fn resume(&mut self, now: Timestamp) {
         self.resumed_at = Some(now);
     }
 
-    /// Adds a sample. The delay of the message makes the offset seem smaller than it is.
+    /// Records a sample of a peer's offset. Message delay only lowers a sample, so the largest is
+    /// kept.
     pub fn note(&mut self, name: &str, ahead_ms: i64, now: Timestamp) {
         if ahead_ms < 0 && self.resumed_at.is_some_and(|at| now.0.abs_diff(at.0) < BACKLOG_MS) {
             return;
@@ -60,29 +64,30 @@ impl Clocks {
         }
     }
 
-    /// Forgets those of which `is_there` says no, and those of which nothing was heard for long.
+    /// Drops the offsets of peers that `is_member` rejects, and offsets that have gone stale.
     pub fn retain(&mut self, now: Timestamp, is_there: impl Fn(&str) -> bool) {
         self.seen.retain(|name, offset| is_there(name) && now.since_ms(offset.measured_at) < 2 * SAMPLE_MS);
     }
 
-    /// How many clocks have been measured.
+    /// Returns the number of peers with a measured offset.
     pub(crate) fn len(&self) -> usize {
         self.seen.len()
     }
 
-    /// Whether the offset of this replica cannot be the delay of a single frame.
+    /// Returns whether the peer's offset is confirmed or too large to be caused by one delayed
+    /// frame.
     pub fn is_certain(&self, name: &str) -> bool {
         self.seen.get(name).is_some_and(|offset| offset.is_confirmed || offset.ahead_ms.unsigned_abs() > FAR_MS)
     }
 
-    /// A replica whose offset was found to be greater than this, no longer ago than that.
+    /// Returns a peer whose offset exceeds `by_ms` and was measured within the last `by_ms`.
     pub fn lately_off(&self, by_ms: u64, now: Timestamp) -> Option<&str> {
         self.off_by_more_than(by_ms)
             .map(|(name, _)| name)
             .find(|name| now.since_ms(self.seen[*name].measured_at) < by_ms)
     }
 
-    /// The replicas whose offset is greater than this, with the offset.
+    /// Returns the name and offset of each peer whose clock is off by more than `skew_ms`.
     pub fn off_by_more_than(&self, skew_ms: u64) -> impl Iterator<Item = (&str, i64)> {
         let seen = self.seen.iter().map(|(name, offset)| (&**name, offset.ahead_ms));
         seen.filter(move |(_, ahead_ms)| ahead_ms.unsigned_abs() > skew_ms)

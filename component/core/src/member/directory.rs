@@ -1,5 +1,7 @@
-//! The table of members, by name. In a large cluster this is most of the memory of a replica, so a member takes 21
-//! bytes: fields that many members share are stored once.
+//! Compact storage for the member table, sorted by name.
+//!
+//! In a large cluster this table dominates a replica's memory. Fields that many members share are
+//! therefore stored once, which leaves 21 bytes per member.
 
 use std::cmp::Ordering;
 
@@ -7,16 +9,18 @@ use crate::structures::blocks::{Blocks, Position};
 use crate::time::Timestamp;
 use crate::wire::record::Member;
 
-/// The most members of the table. Further ones are counted and not added.
+/// The maximum number of members. Further records are counted and dropped.
 pub const MEMBERS_MAX: usize = 65_536;
 
-/// The bytes of a name that are stored inline: all of a generated one. A longer name costs some 150 bytes.
+/// The number of name bytes stored inline, enough for a generated name. A longer name costs about
+/// 150 bytes.
 pub(super) const HEAD_BYTES: usize = 11;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Directory {
     rows: Blocks<Row, 128>,
-    /// The last changed row: rosters are sorted by name, so the next one is close behind.
+    /// The last modified row, used as a search hint. Member lists arrive sorted, so the next lookup
+    /// is usually close by.
     near: Position,
     commons: Commons,
 }
@@ -24,29 +28,30 @@ pub(super) struct Directory {
 #[derive(Clone, Copy, Debug)]
 #[repr(Rust, packed)]
 struct Row {
-    /// The first bytes of its name, then zeros, which no name has.
+    /// The first bytes of the name, padded with zeros. A name never contains a zero byte.
     head: [u8; HEAD_BYTES],
     incarnation: u32,
-    /// The lower half of the time until which it is awake.
+    /// The low 32 bits of the end of the member's awake period.
     awake_until: u32,
-    /// The index of its shared fields.
+    /// The index of the member's shared fields.
     common: u16,
 }
 
-/// The fields that members share.
+/// The fields that many members have in common, stored once with a reference count.
 #[derive(Clone, Debug, Default)]
 struct Common {
     members: u32,
-    /// The upper half of the incarnation. It is a time in milliseconds, so this changes every 50 days.
+    /// The high 32 bits of the incarnation, a time in milliseconds. They change every 50 days.
     incarnation: u64,
-    /// The upper half of the end of the lease.
+    /// The high 32 bits of the end of the awake period.
     awake_until: u64,
     left: bool,
     complete: bool,
     host: String,
     region: String,
     zone: String,
-    /// The whole name, if it does not fit a row. Then these fields belong to that member alone.
+    /// The full name if it does not fit inline, otherwise empty. A record with a long name is never
+    /// shared.
     long_name: String,
 }
 
@@ -80,18 +85,18 @@ impl Common {
     }
 }
 
-/// Shared fields by index.
+/// A slab of reference-counted shared fields.
 #[derive(Clone, Debug, Default)]
 struct Commons {
     all: Vec<Common>,
     free: Vec<u16>,
-    /// The indices that new members may share: at most [`SHARED_MAX`].
+    /// The indices that new members may share, at most [`SHARED_MAX`].
     shared: Vec<u16>,
 }
 
-const _: () = assert!(MEMBERS_MAX <= 1 << 16, "an index has 16 bits, and each is some member's");
-/// A new member is compared with each of them: enough for 64 zones, with members that are complete or not, and have
-/// left or not. Beyond that members do not share.
+const _: () = assert!(MEMBERS_MAX <= 1 << 16, "each member may need a separate 16-bit index");
+/// The maximum number of shareable records, which are searched linearly. It allows 64 zones in
+/// every combination of `complete` and `left`. Further records are not shared.
 const SHARED_MAX: usize = 256;
 
 impl Commons {
@@ -99,7 +104,7 @@ impl Commons {
         &self.all[usize::from(index)]
     }
 
-    /// The index of the shared fields of a member, or the fields to add.
+    /// Returns the index of shared fields that match `member`, or `Err` with new fields to insert.
     fn find(&self, member: Member<'_>, long_name: &str) -> Result<u16, Common> {
         let (incarnation, awake_until) = lower_halves(member);
         let is_it = |index: &u16| self.get(*index).member(incarnation, awake_until) == member;
@@ -107,7 +112,8 @@ impl Commons {
         found.ok_or_else(|| Common::of(member, long_name))
     }
 
-    /// Adds a member to shared fields, which are added if they are new. Gives their index.
+    /// Takes a reference to the result of `find`, inserting the fields if they are new. Returns
+    /// their index.
     fn join(&mut self, found: Result<u16, Common>) -> u16 {
         let index = found.unwrap_or_else(|common| {
             let index = self.free.pop().unwrap_or_else(|| {
@@ -124,7 +130,7 @@ impl Commons {
         index
     }
 
-    /// Takes a member off shared fields.
+    /// Releases a reference to shared fields, and frees the slot if it was the last.
     fn leave(&mut self, index: u16) {
         let common = &mut self.all[usize::from(index)];
         common.members -= 1;
@@ -140,7 +146,8 @@ fn lower_halves(member: Member<'_>) -> (u32, u32) {
     (member.incarnation as u32, member.awake_until.0 as u32)
 }
 
-/// The inline part of a name, and the whole name if that is longer.
+/// Splits a name into its inline prefix and the full name, which is empty if the prefix holds all
+/// of it.
 fn parts(name: &str) -> ([u8; HEAD_BYTES], &str) {
     match name.as_bytes().first_chunk() {
         Some(head) => (*head, if name.len() > HEAD_BYTES { name } else { "" }),
@@ -152,17 +159,17 @@ fn parts(name: &str) -> ([u8; HEAD_BYTES], &str) {
     }
 }
 
-/// The bytes as two overlapping words, little-endian as the memory of the component.
+/// Loads an inline name as two overlapping words, little-endian to match WebAssembly memory.
 fn words(head: [u8; HEAD_BYTES]) -> [u64; 2] {
     let [first, last] = [head.first_chunk(), head.last_chunk()];
     [first, last].map(|word| u64::from_le_bytes(*word.expect("a head has more than eight bytes")))
 }
 
-/// The lexicographic order of two inline names.
+/// Compares two inline names lexicographically.
 fn compare(one: [u64; 2], other: [u64; 2]) -> Ordering {
     let word = usize::from(one[0] == other[0]);
     let (one, other) = (one[word], other[word]);
-    // The first bit in which they differ, rounded down to its byte. For equal words any byte will do.
+    // Find the offset of the first differing byte. If the words are equal, any byte will do.
     let bits = (one ^ other).trailing_zeros() & !7;
     (one.wrapping_shr(bits) as u8).cmp(&(other.wrapping_shr(bits) as u8))
 }
@@ -172,18 +179,19 @@ impl Directory {
         self.rows.len()
     }
 
-    /// The position of a member, valid until the next insertion or removal; or where it would be inserted.
+    /// Returns the position of a member, or `Err` with the position at which to insert it. The
+    /// position is valid until the next insertion or removal.
     pub fn find(&self, name: &str) -> Result<Position, Position> {
         let (head, long_name) = parts(name);
         let sought = words(head);
         self.rows.search_near(self.near, |row| {
             let order = compare(words(row.head), sought);
-            // A short name sorts before long ones that begin with it.
+            // A short name sorts before the long names of which it is a prefix.
             order.then_with(|| self.commons.get(row.common).long_name.as_str().cmp(long_name))
         })
     }
 
-    /// The hosts of members that have not left, each at least once.
+    /// Returns the host strings of members that have not left, possibly with duplicates.
     pub fn hosts(&self) -> impl Iterator<Item = &str> + '_ {
         self.commons.all.iter().filter(|common| common.members > 0 && !common.left).map(|common| &*common.host)
     }
@@ -204,7 +212,7 @@ impl Directory {
         self.commons.get(row.common).member(row.incarnation, row.awake_until)
     }
 
-    /// Inserts a member at the position that [`Self::find`] gave.
+    /// Inserts a member at the position that [`Self::find`] returned.
     pub fn insert(&mut self, at: Position, name: &str, member: Member<'_>) {
         let (head, long_name) = parts(name);
         let (incarnation, awake_until) = lower_halves(member);
@@ -264,7 +272,7 @@ impl Directory {
             return long_name;
         }
         let len = row.head.iter().position(|byte| *byte == 0).unwrap_or(HEAD_BYTES);
-        str::from_utf8(&row.head[..len]).expect("it was a text")
+        str::from_utf8(&row.head[..len]).expect("names are valid UTF-8")
     }
 }
 
@@ -276,7 +284,7 @@ mod tests {
 
     use super::*;
 
-    /// A member whose parts follow from one number, which many have in common or few.
+    /// Creates a member whose fields derive from `number`, so that equal numbers share fields.
     fn member(number: u64, zone: &str) -> Member<'_> {
         Member {
             incarnation: number.rotate_left(7),
@@ -290,7 +298,8 @@ mod tests {
     }
 
     proptest! {
-        /// It is a map from names to members, whatever comes and goes.
+        /// The table behaves like a `BTreeMap` under any sequence of insertions, updates and
+        /// removals.
         #[test]
         fn it_is_a_map(
             steps in prop::collection::vec((0..400_u64, 0..5_u8, prop_oneof![0..9_u64, any::<u64>()]), 0..1_000),

@@ -1,4 +1,4 @@
-//! The members whose records are to be sent to a neighbour.
+//! Tracks which member records still have to be sent to a peer, such as an overlay neighbour.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,7 @@ pub enum News {
     OfAll,
 }
 
-/// Beyond so many names all members are sent.
+/// The maximum number of individual names. Above it, the whole member list is sent.
 const NEWS_MAX: usize = 1_000;
 
 impl Default for News {

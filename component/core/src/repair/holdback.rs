@@ -1,9 +1,12 @@
-//! Removals in a response of several pieces, held back until all pieces were received.
+//! Holds back the removals in a multi-piece repair response until all pieces have arrived.
 //!
-//! One piece may remove an entry, and another may have its replacement. If that one never arrives, because its server
-//! was killed, the entry must survive: a client may have been told that it is confirmed. The same goes for removals of
-//! entries that this replica never had, since it would pass them on to others that do.
-//! All pieces together are one state only if each is of the same state, or of a later one than the removals.
+//! One piece may remove an entry while another holds its replacement. If the responder dies between
+//! the two, the old entry must survive, because its write may have been acknowledged to a client.
+//! Removals of entries that this replica never had are held back too, since it would pass them on
+//! to replicas that do have them.
+//!
+//! The pieces form a consistent state only if each comes from the same state as the removals, or
+//! from a later one.
 
 use crate::ids::digest::Digest;
 use crate::ids::dot::WriterId;
@@ -11,11 +14,12 @@ use crate::ids::intervals::{DotSet, Intervals};
 use crate::structures::codec::{Reader, Writer};
 use crate::wire::chunk::{read_intervals, write_intervals};
 
-/// Dots to remove. A newcomer receives some for nearly every writer, so they are kept as compact as they are sent: some
-/// 20 bytes a writer.
+/// A set of dots to remove. Bootstrap receives removals for nearly every writer, so they stay in
+/// their wire encoding, at about 20 bytes per writer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Removals {
-    /// For each writer its id, the number of intervals, and these. A list, since a buffer that grows is copied.
+    /// Encoded blocks that hold each writer's id, interval count and intervals. Separate blocks
+    /// avoid copying one growing buffer.
     told: Vec<Box<[u8]>>,
 }
 
@@ -42,8 +46,8 @@ impl Removals {
             std::iter::from_fn(move || {
                 let mut reader = Reader::new(&told[at..]);
                 let writer = WriterId(reader.wide().ok()?);
-                let count = reader.number().expect("it was written");
-                let intervals = read_intervals(&mut reader, count).expect("they were written");
+                let count = reader.number().expect("`add` encoded the count");
+                let intervals = read_intervals(&mut reader, count).expect("`add` encoded the intervals");
                 at = told.len() - reader.len();
                 Some((writer, intervals))
             })
@@ -51,7 +55,7 @@ impl Removals {
     }
 }
 
-/// The state that a piece is of.
+/// Identifies the responder's state from which a piece was taken.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Origin {
     name: String,
@@ -59,32 +63,34 @@ struct Origin {
     root: Digest,
 }
 
-/// What can be applied once all pieces were received.
+/// The removals that can be applied once all pieces have arrived.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Released {
     pub removals: Removals,
-    /// From later states of the same replica. If an entry of these is live here, its removal and its replacement are
-    /// under way to everyone. Removals from before may never be sent again.
+    /// Removals from later states of the same responder. If such an entry is still live here, its
+    /// removal and replacement are already being broadcast. Older removals may never be sent again.
     pub later: Removals,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Holdback {
-    /// Removals of the state that the first piece is of, and of later ones.
+    /// The removals collected so far, from the first piece's state and from later states.
     held: Released,
-    /// The state that the first piece is of.
+    /// The state from which the first piece was taken.
     origin: Option<Origin>,
-    /// Whether a piece is of another replica in another state: it may lack the replacements.
+    /// Whether a piece came from another replica with a different state, which may lack the
+    /// replacements.
     is_mixed: bool,
-    /// Whether such a piece had removals, which were not kept.
+    /// Whether removals were discarded because their piece came from another replica's state.
     is_short: bool,
 }
 
 impl Holdback {
-    /// Adds the removals of a piece of the state with this root, of this incarnation of a replica.
+    /// Adds the removals of a piece that replica `from` took from its state with digest `root`.
     ///
-    /// The state of a replica only grows, so a later piece has the replacements for removals in an earlier one. The
-    /// reverse need not hold: the replacement for a removal in a later piece may belong to a part that was sent before.
+    /// A replica's state only grows, so a later piece has the replacements for the removals in an
+    /// earlier one. The reverse need not hold: the replacement for a removal in a later piece may
+    /// belong to a range that was already sent.
     pub fn add(&mut self, from: &str, incarnation: u64, root: Digest, mut removals: Removals) {
         let piece = Origin { name: from.to_owned(), incarnation, root };
         let origin = self.origin.get_or_insert_with(|| piece.clone());
@@ -98,24 +104,27 @@ impl Holdback {
         }
     }
 
-    /// Whether all removals are of one state.
+    /// Returns whether all removals come from a single state.
     pub fn is_whole(&self) -> bool {
         self.held.later.is_empty() && !self.is_torn()
     }
 
-    /// Whether some removals cannot be released, since the pieces are of several replicas.
+    /// Returns whether some removals cannot be released because the pieces came from several
+    /// replicas.
     pub fn is_torn(&self) -> bool {
         self.is_short || (self.is_mixed && self.held != Released::default())
     }
 
-    /// All pieces were received: gives the removals that can be applied. The next comparison brings the others.
+    /// Returns the removals that are safe to apply after the last piece. The next repair fetches
+    /// the others.
     pub fn release(&mut self) -> Released {
         let held = std::mem::take(self);
         if held.is_mixed { Released::default() } else { held.held }
     }
 
-    /// The same, but nothing if the pieces are of more than one state: a replacement may itself have been replaced
-    /// meanwhile, by an entry in a part that was sent before.
+    /// Like `release`, but returns no removals if the pieces came from several states. A
+    /// replacement may itself have been replaced meanwhile, by an entry in a range that was already
+    /// sent.
     pub fn release_if_whole(&mut self) -> Released {
         if !self.is_whole() {
             self.forget();
@@ -165,7 +174,7 @@ mod tests {
         let mut held = Holdback::default();
         held.add("a", 7, ROOT, dots(&[(1, 2)]));
         held.add("a", 7, ROOT, dots(&[(3, 4)]));
-        // Equal roots are equal states, whoever tells.
+        // Equal digests mean equal states, even if a different replica sent the piece.
         held.add("b", 8, ROOT, dots(&[(5, 6)]));
         assert!(held.is_whole());
         assert_eq!(held.release(), released(&[(1, 2), (3, 4), (5, 6)], &[]));

@@ -1,39 +1,42 @@
-//! How fast the pieces of responses arrive.
+//! Estimates the transfer time of a response piece, in order to scale repair timeouts.
 //!
-//! On a slow connection one piece takes longer than the usual timeouts. A request that is repeated then is answered twice, and the
-//! second response delays all others further.
+//! On a slow connection, one piece can take longer than the default timeout. A retry would then
+//! cause a duplicate response, which delays all other responses further.
 
 use crate::time::Timestamp;
 
-/// A longer gap counts as this long.
+/// The upper limit on a measured gap between two pieces.
 const GAP_MAX_MS: u64 = 4_000;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Pace {
-    /// When the last piece arrived, if the next has been expected since.
+    /// When the last piece arrived, or `None` if the measurement was paused since.
     last_at: Option<Timestamp>,
     last_gap_ms: u64,
-    /// How long a piece takes. It falls slowly, since the last piece of a response is short.
+    /// The estimated transfer time of one piece. It decays slowly, since the last piece of a
+    /// response is short.
     piece_ms: u64,
 }
 
 impl Pace {
-    /// A piece has arrived.
+    /// Updates the estimate on the arrival of a piece.
     pub fn note(&mut self, now: Timestamp) {
         if let Some(last_at) = self.last_at.replace(now) {
             let gap_ms = now.since_ms(last_at).min(GAP_MAX_MS);
-            // A single long gap is a lost request, or a peer that died.
+            // Take the smaller of the last two gaps: a single long gap means a lost request or a
+            // dead peer.
             self.piece_ms = gap_ms.min(self.last_gap_ms).max(self.piece_ms * 7 / 8);
             self.last_gap_ms = gap_ms;
         }
     }
 
-    /// The time until the next piece says nothing about the connection.
+    /// Excludes the gap before the next piece from the estimate, for example after a freeze.
     pub fn pause(&mut self) {
         self.last_at = None;
     }
 
-    /// The end of a timeout that begins now, prolonged if a piece may take longer.
+    /// Returns the deadline for a timeout that starts now: `default_ms`, or twice the transfer time
+    /// of a piece if that is longer.
     pub fn timeout(self, usual_ms: u64, now: Timestamp) -> Timestamp {
         now.plus_ms(usual_ms.max(2 * self.piece_ms))
     }

@@ -1,25 +1,28 @@
-//! The latest roots of this replica. States only grow, so this replica includes the state of any peer whose root is one of them.
+//! A history of this replica's recent state digests.
+//!
+//! States only grow, so the local state includes that of any peer whose digest is in the history.
 
 use std::collections::VecDeque;
 
 use crate::ids::digest::Digest;
 use crate::time::Timestamp;
 
-/// The most roots kept, at 16 bytes each: some seconds of writes in a cluster without a combiner.
+/// The maximum number of digests kept, at 16 bytes each. This covers a few seconds of writes in a
+/// cluster without a combiner.
 const ROOTS_MAX: usize = 256;
 
 const OWN_MAX: usize = 16;
 
-/// Oldest first.
+/// The most recent local state digests, oldest first.
 #[derive(Clone, Debug, Default)]
 pub struct RecentRoots {
     roots: VecDeque<Digest>,
-    /// The times of the latest own writes, and the change of the root by each, oldest first.
+    /// The time and digest difference of each recent local write, oldest first.
     own: VecDeque<(Timestamp, Digest)>,
 }
 
 impl RecentRoots {
-    /// Adds the present root.
+    /// Appends the current digest unless it is unchanged.
     pub fn note(&mut self, root: Digest) {
         if self.roots.back() == Some(&root) {
             return;
@@ -34,7 +37,7 @@ impl RecentRoots {
         self.roots.contains(&root)
     }
 
-    /// Adds the root after an own write.
+    /// Records a local write that changed the digest from `before` to `root`.
     pub fn note_own(&mut self, before: Digest, root: Digest, now: Timestamp) {
         self.note(root);
         let mut change = root;
@@ -45,8 +48,11 @@ impl RecentRoots {
         self.own.push_back((now, change));
     }
 
-    /// Whether this is the root of the present state without the latest own writes, back to `since` at most. A root is a sum over
-    /// the writers, so this holds whatever others wrote in between, unless an own write replaced entries of theirs.
+    /// Returns whether `root` is the digest of the current state minus the newest local writes,
+    /// going back no further than `since`.
+    ///
+    /// A digest is a sum over writers, so interleaved remote writes do not matter unless a local
+    /// write replaced their entries.
     pub fn would_have(&self, root: Digest, since: Timestamp) -> bool {
         let Some(mut rest) = self.roots.back().copied() else { return false };
         let mut lately = self.own.iter().rev().take_while(|(at, _)| *at >= since);
@@ -66,7 +72,7 @@ mod tests {
         let mut recent = RecentRoots::default();
         let root = |number: usize| Digest([number as u64, 0]);
         (0..=ROOTS_MAX).for_each(|number| recent.note(root(number)));
-        assert!(!recent.has(root(0)), "it was too long ago");
+        assert!(!recent.has(root(0)), "the oldest digest was evicted");
         assert!((1..=ROOTS_MAX).all(|number| recent.has(root(number))));
     }
 
@@ -81,8 +87,8 @@ mod tests {
         recent.note(root(143));
         assert!(recent.would_have(root(141), Timestamp(0)), "without the last");
         assert!(recent.would_have(root(140), Timestamp(0)), "without both");
-        assert!(!recent.would_have(root(142), Timestamp(0)), "the last is told before the first, or with it");
-        assert!(!recent.would_have(root(143), Timestamp(0)), "that is what it has");
-        assert!(!recent.would_have(root(140), Timestamp(1_001)), "the first is long ago");
+        assert!(!recent.would_have(root(142), Timestamp(0)), "the last write cannot arrive before the first");
+        assert!(!recent.would_have(root(143), Timestamp(0)), "the current digest lacks no write");
+        assert!(!recent.would_have(root(140), Timestamp(1_001)), "the first write is too old");
     }
 }

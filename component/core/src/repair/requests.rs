@@ -1,4 +1,4 @@
-//! Starting and repeating the requests of repair.
+//! Starts repair sessions, and sends and retries their requests.
 
 use crate::effect::{FrameId, Route};
 use crate::ids::digest::Digest;
@@ -10,27 +10,31 @@ use crate::store::{Range, Ranges, Store};
 use crate::time::{Timestamp, Turn};
 use crate::wire::frame::{ASK_AHEAD_MS, Ask};
 
-/// How much of the state one description covers, weighed as [`Store::cut`] does: at most three bytes each, so it fits a frame.
+/// The share of the state that one description covers, in the units of [`Store::cut`]. A unit takes
+/// at most three bytes, so the description fits in a frame.
 const DESCRIBED_WEIGHT: usize = 12_000;
-/// The greatest timeout of a request.
+/// The upper limit for the exponential backoff of a request timeout.
 const PATIENCE_MAX_MS: u64 = 8_000;
-/// The same for a newcomer: the peers that it asks may be as short-lived as itself.
+/// The maximum request timeout during bootstrap. It is short because the peers may be short-lived
+/// too.
 const NEWCOMER_PATIENCE_MS: u64 = 333;
-/// After so many timeouts in a row a session is given up. A difference that remains starts a new one.
+/// The number of consecutive timeouts after which a session is abandoned. A remaining digest
+/// mismatch starts a new session.
 const TRIES_MAX: u32 = 5;
-/// The same for a sketch: its peer is then asked nothing until it is heard again.
+/// The number of consecutive timeouts after which a sketch session is abandoned. Its peer then gets
+/// no requests until it sends a frame.
 pub(super) const NEWS_TRIES_MAX: u32 = 3;
 
-/// The peers that repair can ask. Names are copied only of the chosen ones, since there may be very many.
+/// A view of the peers that repair can query. It borrows the member table, which may be very large.
 #[derive(Clone, Copy, Debug)]
 pub struct Peers<'a> {
     pub members: &'a Members,
     pub own: &'a str,
     pub root: Digest,
-    /// Whether peers that are not complete can be asked as well.
+    /// Whether peers that are still bootstrapping may be queried too.
     pub of_all: bool,
     pub now: Timestamp,
-    /// Whether writes go through the combiner at present.
+    /// Whether writes currently go through the combiner.
     pub are_combining: bool,
 }
 
@@ -40,7 +44,7 @@ impl<'a> Peers<'a> {
         awake.filter(move |(_, member)| member.complete == complete).map(|(name, _)| name)
     }
 
-    /// A random peer, a complete one if there is any.
+    /// Picks a random awake peer, preferring complete ones.
     fn pick(&self, turn: &mut Turn<'_>) -> Option<String> {
         let chance = (turn.chance)();
         let pick = |complete| {
@@ -64,7 +68,7 @@ pub struct Question {
 }
 
 impl Repair {
-    /// Starts and repeats sessions. Gives the requests to send.
+    /// Starts new sessions and retries those that timed out. Returns the requests to send.
     pub fn tick(&mut self, turn: &mut Turn<'_>, store: &Store, peers: Peers<'_>) -> Vec<Question> {
         let now = turn.now;
         let with_news = || peers.members.with_news(peers.own, peers.root, peers.of_all, now);
@@ -74,8 +78,9 @@ impl Repair {
             let count = with_news().count();
             let nth = (turn.chance)().checked_rem(count as u64);
             let peer = nth.and_then(|nth| with_news().nth(nth as usize)).map(|(name, _)| name.to_owned());
-            // To compare with them one by one would take long, and most differ only by what is under way. When the
-            // combiner sends its root, those that really differ ask, and are asked the next time.
+            // Comparing with each peer would be slow, and most differ only by writes in flight. So
+            // prompt the combiner to broadcast its digest first. The peers that really differ then
+            // send requests, and are queried in the next round.
             self.has_told = peers.are_combining && count > 1 && !self.has_told;
             if self.has_told {
                 self.wants_telling = true;
@@ -93,7 +98,8 @@ impl Repair {
         while self.sessions.len() < SESSIONS_MAX
             && let Some((kind, range, peer)) = self.backlog.pop_front()
         {
-            // A newcomer sends these to `anyone`: the members that it has heard of may be dead, and the broker spreads the load.
+            // During bootstrap, send to `anyone`: the known members may be dead, and the broker
+            // balances the load.
             let peer = peer.or_else(|| self.complete.then(|| peers.pick(turn)).flatten());
             self.open(kind, Ranges::from_iter([range]), peer, turn);
         }
@@ -101,7 +107,7 @@ impl Repair {
         let complete = self.complete;
         let (was_given_up, silent) = (&mut self.was_given_up, &mut self.silent);
         self.sessions.retain(|session| {
-            // Another peer may not have what this one has.
+            // A sketch session cannot move to another peer, which may lack the missing writes.
             let tries_max = if session.kind == Kind::Sketch { NEWS_TRIES_MAX } else { TRIES_MAX };
             let given_up = session.renew_at <= now && session.tries >= tries_max && complete;
             if given_up {
@@ -112,11 +118,13 @@ impl Repair {
         });
         let bounds = self.bounds;
         for session in self.sessions.iter_mut().filter(|session| session.renew_at <= now) {
-            // The clock of a newcomer may be wrong, so a lease may seem to have ended.
+            // A bootstrapping replica's clock may be wrong, so it does not trust that a peer's
+            // awake period has ended.
             let is_away = |peer: &String| complete && !peers.contains(peer);
             if session.tries > 0 || session.peer.as_ref().is_some_and(is_away) {
                 if !(complete && session.kind == Kind::Sketch && session.peer.is_some()) {
-                    // Most members that a newcomer has heard of may be dead. Whoever takes a request to `anyone` is alive.
+                    // Most members known during bootstrap may be dead, so every other retry goes to
+                    // `anyone`, which only live replicas consume.
                     let is_for_anyone = !complete && session.tries % 2 == 1;
                     session.peer = if is_for_anyone { None } else { peers.pick(turn) };
                 }
@@ -126,7 +134,8 @@ impl Repair {
                 session.wording = Wording::Unheard;
             }
             session.tries += 1;
-            // A newcomer must be able to repeat its first request before it gives up.
+            // Shorten the timeout so that the first request is retried before the bootstrap search
+            // ends.
             let patience_ms = match self.search.ends_at() {
                 Some(_) if !complete => {
                     session.patience_ms.min((bounds.bootstrap_ms / 3).clamp(50, NEWCOMER_PATIENCE_MS))
@@ -148,7 +157,7 @@ impl Repair {
         asks
     }
 
-    /// Ends the search of a newcomer if no complete replica seems to exist, or none answers.
+    /// Ends the bootstrap search if no complete replica seems to exist or none responds.
     fn give_up_waiting(&mut self, now: Timestamp, peers: Peers<'_>) {
         if self.complete || self.wants_replay || self.search.ends_at().is_none_or(|at| at > now) {
             return;
@@ -165,14 +174,16 @@ impl Repair {
         self.sessions.clear();
         self.backlog.clear();
         if self.bounds.has_log {
-            // Even if a part was received: the replicas that have the rest may be dead.
+            // Replay even if part of the state has arrived, since the replicas with the rest may be
+            // dead.
             self.wants_replay = true;
         } else {
             self.finish_bootstrap();
         }
     }
 
-    /// Starts a session for all that a peer has and this state lacks, including what earlier sessions gave up.
+    /// Starts a session that fetches all of a peer's writes that are missing here, including those
+    /// of abandoned sessions.
     fn compare_with(&mut self, peer: String, store: &Store, turn: &mut Turn<'_>) {
         self.was_given_up = false;
         self.held.forget();
@@ -186,13 +197,15 @@ impl Repair {
             self.open(Kind::Sketch, Ranges::all(), Some(peer), turn);
             if let Some(session) = self.sessions.last_mut().filter(|_| is_brief) {
                 session.wording = Wording::Brief(Vec::new());
-                // Request and response both carry it, so it is kept short.
+                // Truncate the session id to save bytes, since both the request and the response
+                // carry it.
                 session.id &= u64::from(u32::MAX);
             }
         }
     }
 
-    /// Describes the whole state to one peer, in several sessions. All go to the same one, so that the responses fit together.
+    /// Queues sessions that describe the whole local state to `peer`. They all go to one peer so
+    /// that the responses are consistent.
     pub(super) fn describe(&mut self, peer: &str, store: &Store) {
         self.held.forget();
         let parts = store.cut(Range::ALL, DESCRIBED_WEIGHT).into_iter();
@@ -205,7 +218,8 @@ impl Repair {
         }
     }
 
-    /// The dots that the short request of a session listed. `None`: it was answered, or repeated in the long form.
+    /// Returns the dots that a session's fast-path request listed, or `None` if the session has
+    /// ended or fallen back to the full form.
     pub fn asked_briefly(&self, session: u64) -> Option<Vec<Dot>> {
         self.sessions.iter().find(|open| open.question_id() == session).and_then(|open| match &open.wording {
             Wording::Brief(asked) => Some(asked.clone()),
@@ -213,7 +227,7 @@ impl Repair {
         })
     }
 
-    /// Repeats a request in its long form: the short one or its response was not understood.
+    /// Retries a request in the full form because the fast path could not determine the difference.
     pub fn ask_at_length(&mut self, session: u64, now: Timestamp) {
         if let Some(session) = self.sessions.iter_mut().find(|open| open.question_id() == session) {
             session.wording = Wording::Full;
@@ -222,7 +236,7 @@ impl Repair {
         }
     }
 
-    /// Notes that the version of a peer has short requests.
+    /// Records that a peer supports fast-path repair.
     pub fn hear_briefly(&mut self, peer: &str) {
         self.earlier.remove(peer);
     }

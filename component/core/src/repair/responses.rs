@@ -1,4 +1,4 @@
-//! Handling the responses to requests of repair.
+//! Updates the repair sessions as the pieces of their responses arrive.
 
 use crate::ids::digest::Digest;
 use crate::ids::dot::Dot;
@@ -9,20 +9,21 @@ use crate::store::{Range, Ranges, Store};
 use crate::time::Turn;
 use crate::wire::frame::Answer;
 
-/// A piece of a response, apart from its content.
+/// The sender of a response piece and the result of joining the piece.
 #[derive(Clone, Copy, Debug)]
 pub struct Reply<'a> {
     pub from: &'a str,
     pub complete: bool,
     pub root: Digest,
-    /// Whether the join changed the state.
+    /// Whether joining the piece changed the local state.
     pub changed: bool,
     pub equal: bool,
     pub bytes: usize,
 }
 
 impl Repair {
-    /// Holds back the removals in a piece of a response. Gives those to apply now: with the last piece, what [`Holdback`] releases.
+    /// Holds back the removals in a response piece. Returns the removals to apply now, which
+    /// [`Holdback`] releases with the last piece.
     pub fn hold_back(
         &mut self,
         answer: &Answer,
@@ -31,13 +32,13 @@ impl Repair {
         root: Digest,
         removals: Removals,
     ) -> Released {
-        // A response in one piece holds what replaced the removed entries.
+        // A single-piece response also holds the replacements, so its removals are safe to apply.
         self.has_removed_all = answer.covers == Range::ALL && !answer.undecoded;
         if self.has_removed_all {
             return Released { removals, later: Removals::default() };
         }
         let Some(session) = self.sessions.iter().find(|session| session.is_answered_by(answer)) else {
-            // A late piece: the next comparison brings its removals.
+            // The piece's session has ended. The next repair fetches its removals again.
             self.leave_out(!removals.is_empty());
             return Released::default();
         };
@@ -48,23 +49,25 @@ impl Repair {
         if !is_end || self.was_given_up {
             return Released::default();
         }
-        // After a fetch a comparison follows anyway. A description of a large state may never be answered from a single
-        // state while there are writes, and its removals have to be applied at some time.
+        // A fetch is always followed by a comparison, so it can be strict. A description cannot:
+        // under steady writes, the response for a large state may never come from a single state,
+        // and its removals must be applied eventually.
         let is_fetch = session.kind == Kind::Fetch;
         self.has_removed_all = if is_fetch { self.held.is_whole() } else { !self.held.is_torn() };
         self.leave_out(!self.has_removed_all);
         if is_fetch { self.held.release_if_whole() } else { self.held.release() }
     }
 
-    /// Removals were left out that may belong to entries that are here: the state is partial until the next comparison.
+    /// Marks the state as partial until the next repair if removals were skipped, since they may
+    /// apply to local entries.
     fn leave_out(&mut self, is_short: bool) {
         self.was_given_up |= is_short;
         self.is_partial |= is_short;
     }
 
-    /// Notes a piece of a response, after its chunk was joined.
+    /// Updates the session of a response piece whose chunk has been joined.
     ///
-    /// Gives a peer and its root if this state now includes that state.
+    /// Returns the peer and its digest if the local state now includes that peer's state.
     pub fn answered(
         &mut self,
         answer: &Answer,
@@ -77,13 +80,14 @@ impl Repair {
         self.expected_entries = self.expected_entries.max(answer.entries);
         self.search.answered(reply.complete, turn.now);
         self.pace.note(turn.now);
-        // Other responses may be queued behind this one on a slow connection, and repeated requests would lengthen the queue.
+        // Extend all timeouts. On a slow connection other responses may be queued behind this one,
+        // and retries would lengthen the queue.
         let patient_until = self.pace.timeout(PATIENCE_MS, turn.now);
         for waiting in self.sessions.iter_mut().filter(|session| session.renew_at > turn.now) {
             waiting.renew_at = waiting.renew_at.max(patient_until);
         }
         let Some(at) = self.sessions.iter().position(|session| session.is_answered_by(answer)) else {
-            // A late piece, joined all the same.
+            // The piece's session has ended. The caller has already joined its entries.
             return None;
         };
         if !self.complete && reply.complete {
@@ -93,7 +97,7 @@ impl Repair {
             }
         }
         if reply.equal {
-            // Equal roots: nothing else is missing either.
+            // The digests are equal, so no other session has anything left to fetch.
             self.sessions.clear();
             self.backlog.clear();
             self.is_partial = false;
@@ -114,9 +118,10 @@ impl Repair {
         session.tries = 0;
         session.patience_ms = PATIENCE_MS;
         session.renew_at = patient_until;
-        // The same peer sends the other pieces.
+        // Pin the session to this peer, which sends the remaining pieces.
         session.peer = Some(reply.from.to_owned());
-        // The second response to a repeated request must not prompt the next request too, or all further ones would be doubled.
+        // A duplicate response must not trigger the next request again, or all later responses
+        // would be duplicated too.
         let is_new =
             session.pending.iter().any(|range| range.low < answer.covers.high && answer.covers.low < range.high);
         if !answer.undecoded {
@@ -132,14 +137,14 @@ impl Repair {
                 .filter(|_| session.kind == Kind::Sketch && self.has_removed_all && !session::has_too_many_gaps(store));
             self.suspicion.looked(session.useful);
             if session.kind == Kind::Fetch && self.is_idle() && self.was_given_up {
-                // All entries were received, but from several states, so removals are unclear. One peer is asked for
-                // these before this replica serves others.
+                // All entries have arrived, but from several states, so their removals were
+                // skipped. Fetch the removals from one peer before serving other replicas.
                 self.was_given_up = false;
                 self.describe(reply.from, store);
             }
         } else if answer.undecoded && answer.last {
             self.sessions.swap_remove(at);
-            // The next response repeats the removals, as of then.
+            // The sketch was too small. The response to a description includes the removals again.
             self.describe(reply.from, store);
         } else if session.kind == Kind::Fetch && !answer.outline.is_empty() {
             self.split(at, &answer.outline);
@@ -151,7 +156,7 @@ impl Repair {
         included
     }
 
-    /// Marks a newcomer as complete once all its requests were answered, or has it look further.
+    /// Finishes bootstrap if all ranges are confirmed, or otherwise schedules another repair.
     fn end_bootstrap(&mut self, from: &str, turn: &mut Turn<'_>) {
         if self.complete || !self.is_idle() {
             return;
@@ -162,12 +167,13 @@ impl Repair {
         if self.untold.is_empty() {
             self.finish_bootstrap();
         } else if self.to_confirm.is_none() {
-            // Only other newcomers have answered, which may lack something.
+            // Only bootstrapping peers have responded, and their state may be incomplete.
             self.suspect(from, turn);
         }
     }
 
-    /// Splits the pending ranges of a fetch, so that several peers are asked at once. The first part stays with the session.
+    /// Splits the pending ranges of a fetch at the dots in `outline`, so that several peers can
+    /// serve them in parallel. The newest part stays with the session.
     fn split(&mut self, at: usize, outline: &[Dot]) {
         let session = &mut self.sessions[at];
         let mut parts = Vec::new();
@@ -179,7 +185,7 @@ impl Repair {
             }
             parts.push(Range { low, high: range.high });
         }
-        // Newest first.
+        // Fetch the newest dots first.
         parts.sort_unstable_by(|a, b| b.cmp(a));
         let own = parts.remove(0);
         session.pending = Ranges::from_iter([own]);

@@ -1,37 +1,39 @@
-//! The search of a newcomer for a complete replica.
+//! The search for a complete replica to bootstrap from.
 //!
-//! It ends after a time without any response; then the newcomer takes the database for new, or reads the log. That
-//! silence means something only if some replica could have answered: the broker has confirmed the request, and no
-//! replica is known to be loading stored state.
+//! The search fails after a period without responses. The replica then replays the broker log or
+//! assumes that the database is new. Silence counts only if a peer could have responded: the broker
+//! has confirmed the request, and no peer is known to be loading a checkpoint.
 
 use std::collections::BTreeMap;
 
 use crate::effect::{FrameId, Receipt, Verdict};
 use crate::time::Timestamp;
 
-/// After so many waits without a response a newcomer gives up on the members that were said to be complete.
+/// The number of wait periods without a response after which bootstrap stops waiting for members
+/// that are listed as complete.
 const WAITS_MAX: u32 = 10;
-/// A replica counts as loading stored state for so long after its last message that said so. It repeats that every
-/// [`LOADING_TOLD_MS`].
+/// How long a peer counts as loading a checkpoint after it last announced so. It repeats the
+/// announcement every [`LOADING_TOLD_MS`].
 pub const LOADING_MS: u64 = 10_000;
-/// See [`LOADING_MS`].
+/// The interval at which a replica announces that it is loading a checkpoint. See [`LOADING_MS`].
 pub const LOADING_TOLD_MS: u64 = 2_000;
-/// The most loading replicas kept; one would do.
+/// The maximum number of loading peers to track. One is enough to prolong the search.
 const LOADING_MAX: usize = 16;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Search {
     wait_ms: u64,
-    /// When the present wait is over; none: nobody is searched for.
+    /// The end of the current wait period, or `None` if no search is running.
     ends_at: Option<Timestamp>,
-    /// How many waits ended since a complete replica last answered.
+    /// The number of wait periods since a complete replica last responded.
     waits: u32,
     answered_at: Option<Timestamp>,
-    /// Whether a complete replica has answered at all. Its lease may seem over only because the renewal waits behind its responses.
+    /// Whether any complete replica has responded. Its awake period may seem over only because the
+    /// renewal is queued behind its responses.
     was_served: bool,
-    /// The first request sent since the broker last confirmed one, and its time.
+    /// The frame id and send time of the first request since the broker last confirmed one.
     unconfirmed: Option<(FrameId, Timestamp)>,
-    /// The replicas that are loading stored state, each with the time until which that is assumed.
+    /// The peers that are loading a checkpoint, each with the time at which that status expires.
     loading: BTreeMap<String, Timestamp>,
 }
 
@@ -48,12 +50,13 @@ impl Search {
         self.ends_at = None;
     }
 
-    /// When the present wait is over; none: nobody is searched for.
+    /// Returns the end of the current wait period, or `None` if no search is running.
     pub fn ends_at(&self) -> Option<Timestamp> {
         self.ends_at
     }
 
-    /// After a pause of the process, in which nothing could be received. A wait that ended meanwhile starts anew.
+    /// Restarts a wait period that ended while the process was paused and could not receive
+    /// responses.
     pub fn stood_still(&mut self, now: Timestamp) {
         if self.ends_at.is_some_and(|at| at.plus_ms(self.wait_ms) < now) {
             self.begin(now);
@@ -65,7 +68,8 @@ impl Search {
         self.unconfirmed.get_or_insert((frame, now));
     }
 
-    /// Notes the outcome of a publish, which may be that of a request.
+    /// Handles a publish outcome, and restarts the wait if the broker was slow to confirm a
+    /// request.
     pub fn settle(&mut self, receipt: Receipt, now: Timestamp) {
         let Some((first, asked_at)) = self.unconfirmed else { return };
         if receipt.verdict != Verdict::Confirmed || receipt.id < first {
@@ -73,12 +77,12 @@ impl Search {
         }
         self.unconfirmed = None;
         if self.ends_at.is_some() && self.is_long(asked_at, now) {
-            // The request has reached its receivers only now.
+            // The request has only just reached the peers, so give them a full period to respond.
             self.begin(now);
         }
     }
 
-    /// A response was received. `complete`: from a complete replica.
+    /// Records a response. `complete` is true if it came from a complete replica.
     pub fn answered(&mut self, complete: bool, now: Timestamp) {
         self.answered_at = Some(now);
         if complete {
@@ -87,7 +91,7 @@ impl Search {
         }
     }
 
-    /// Notes whether a replica is loading stored state.
+    /// Records whether a peer is loading a checkpoint.
     pub fn hear_loading(&mut self, name: &str, is_loading: bool, now: Timestamp) {
         if !is_loading {
             self.loading.remove(name);
@@ -96,7 +100,8 @@ impl Search {
         }
     }
 
-    /// Whether the search has ended without success. `is_known`: whether some member is awake that was said to be complete.
+    /// Returns whether the search has failed, or starts another wait period if a response may still
+    /// come. `is_known` is true if an awake member is listed as complete.
     pub fn is_in_vain(&mut self, is_known: bool, now: Timestamp) -> bool {
         if self.ends_at.is_none_or(|at| at > now) {
             return false;
@@ -116,7 +121,8 @@ impl Search {
         true
     }
 
-    /// Whether too little of a wait is left for a response.
+    /// Returns whether half a wait period has passed since `since`, which leaves too little time
+    /// for a response.
     fn is_long(&self, since: Timestamp, now: Timestamp) -> bool {
         now.since_ms(since) >= self.wait_ms / 2
     }
@@ -159,7 +165,7 @@ mod tests {
             search.settle(confirmed(id), Timestamp(id * 333 + 1));
         }
         search.asked(FrameId(3), Timestamp(999));
-        assert!(search.is_in_vain(false, Timestamp(WAIT_MS)), "the last question is too young to tell anything");
+        assert!(search.is_in_vain(false, Timestamp(WAIT_MS)), "a request that was just sent does not extend the wait");
     }
 
     #[test]
@@ -167,7 +173,7 @@ mod tests {
         let mut search = begun();
         search.asked(FrameId(1), Timestamp(0));
         search.settle(confirmed(1), Timestamp(1));
-        // The broker blocks publishers from now on: whoever has the question cannot answer it.
+        // The broker now blocks publishers, so a peer that received the request cannot respond.
         search.asked(FrameId(2), Timestamp(333));
         assert!(!search.is_in_vain(false, Timestamp(WAIT_MS)));
     }
@@ -188,6 +194,6 @@ mod tests {
         assert!(!search.is_in_vain(false, Timestamp(WAIT_MS)));
         search.hear_loading("a", false, Timestamp(WAIT_MS));
         assert!(!search.is_in_vain(false, Timestamp(2 * WAIT_MS)));
-        assert!(search.is_in_vain(false, Timestamp(500 + LOADING_MS + WAIT_MS)), "b was not heard of again");
+        assert!(search.is_in_vain(false, Timestamp(500 + LOADING_MS + WAIT_MS)), "the loading status of b has expired");
     }
 }

@@ -1,25 +1,28 @@
-//! The answering side of repair: a function of the state and the request, without any state of its own.
+//! The responding side of repair. It is stateless: a response depends only on the store and the
+//! request.
 
 use crate::ids::intervals::DotSet;
 use crate::store::{Range, Store};
 use crate::wire::chunk::Chunk;
 use crate::wire::frame::{Answer, Ask, Want};
 
-/// The most bytes of a response, whatever the request says: what a host can send at once.
+/// The maximum size of a response regardless of the requested budget. A host can send this much at
+/// once.
 pub const ANSWER_MAX_BYTES: usize = 16 << 20;
-/// The number of parts of an outline.
+/// The target number of parts into which an outline splits the state.
 const OUTLINE_PARTS: usize = 8;
 
 pub struct Served {
-    /// The pieces, newest dots first, without their chunks, which [`Store::write_chunk`] writes.
+    /// The response pieces, newest dots first. Their chunks are empty, and [`Store::write_chunk`]
+    /// encodes them later.
     pub answers: Vec<Answer>,
-    /// The dots that they cover; `None`: all in their ranges.
+    /// The dots to send, or `None` to send all dots in the ranges of the pieces.
     pub only: Option<DotSet>,
-    /// Whether the request shows writes that are unknown here.
+    /// Whether the request shows that the requester has writes that this replica lacks.
     pub knows_more: bool,
 }
 
-/// Answers a request from this state, in frames filled to `fill_bytes`.
+/// Computes the response to a repair request, split into pieces of about `fill_bytes`.
 pub fn serve(store: &Store, ask: &Ask, fill_bytes: usize) -> Served {
     let mut served = find(store, ask, fill_bytes);
     served.answers.iter_mut().for_each(|answer| answer.entries = store.entry_count() as u64);
@@ -37,7 +40,8 @@ fn find(store: &Store, ask: &Ask, fill_bytes: usize) -> Served {
             let end = answers.last().map(|last| last.covers.low);
             let is_unfinished = end.zip(ranges.iter().next()).is_some_and(|(end, lowest)| lowest.low < end);
             if is_unfinished && let (Some(first), Some(end)) = (answers.first_mut(), end) {
-                // An outline of the rest: the other pieces of this response are under way.
+                // Outline the ranges that this response does not cover, so that the requester can
+                // fetch them in parallel.
                 let rest = ranges.iter().map(|range| Range { high: range.high.min(end), ..range });
                 first.outline = outline(store, rest);
             }
@@ -67,12 +71,13 @@ fn find(store: &Store, ask: &Ask, fill_bytes: usize) -> Served {
             gather(store, ask.session, *range, Some(&lack.dots), fill_bytes, budget, &mut answers);
             Served { answers: mark_last(answers), only: Some(lack.dots), knows_more: lack.knows_more }
         }
-        // Answered in `replica/repair/near.rs`, since such a request may change the state here.
+        // `replica/repair/fast_path.rs` handles these requests, since they may change the local
+        // state.
         Want::Missed(_) | Want::Near { .. } => Served { answers: Vec::new(), only: None, knows_more: false },
     }
 }
 
-/// Appends the pieces of a range, up to the budget.
+/// Appends the response pieces for `range` until the budget is used up.
 fn gather(
     store: &Store,
     session: u64,
@@ -83,7 +88,7 @@ fn gather(
     answers: &mut Vec<Answer>,
 ) {
     for covers in store.cut_down(range, only, fill_bytes) {
-        // Full frames but the last: counting frames bounds the bytes.
+        // All frames but the last are full, so the number of frames bounds the size.
         if !answers.is_empty() && (answers.len() + 1) * fill_bytes > budget_bytes {
             break;
         }
@@ -103,7 +108,7 @@ fn mark_last(mut answers: Vec<Answer>) -> Vec<Answer> {
     answers
 }
 
-/// Bounds that split these ranges into parts of about equal weight.
+/// Returns the dots that split `ranges` into parts of about equal size.
 fn outline(store: &Store, ranges: impl Iterator<Item = Range>) -> Vec<crate::ids::dot::Dot> {
     let weight = store.entry_count() / OUTLINE_PARTS + 1;
     ranges

@@ -1,4 +1,4 @@
-//! A repair session: the peer, the pending ranges, and the next request.
+//! The state of one repair session, and the construction of its next request.
 
 use crate::ids::digest::Digest;
 use crate::ids::dot::Dot;
@@ -8,13 +8,16 @@ use crate::time::Timestamp;
 use crate::wire::frame::{Answer, Want};
 use crate::wire::words::{Layout, Words};
 
-/// Symbols of a sketch. With 46, a difference of 20 is decoded in 97 of 100 cases, for 468 bytes.
+/// The number of symbols in a sketch. 46 symbols take 468 bytes and decode a difference of 20 in 97
+/// % of cases.
 const SKETCH_SYMBOLS: usize = 46;
-/// The most gaps listed in one request. Beyond that the state is described.
+/// The maximum number of gaps that one request lists. With more gaps, the replica sends an exact
+/// description instead.
 const GAPS_MAX: usize = 2_000;
-/// Symbols of the sketch in a short request. A difference of 20 is decoded in 91 of 100 cases.
+/// The number of symbols in the sketch of a fast-path request. This decodes a difference of 20 in
+/// 91 % of cases.
 const BRIEF_SYMBOLS: usize = 40;
-/// The most dots listed in a short request.
+/// The maximum number of missing dots that a fast-path request lists.
 const BRIEF_DOTS_MAX: u64 = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,12 +27,13 @@ pub(super) enum Kind {
     Describe,
 }
 
-/// The form of the request of a [`Kind::Sketch`].
+/// The request form that a [`Kind::Sketch`] session uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Wording {
-    /// The short form. Holds the dots that it listed, since the response numbers them.
+    /// The fast-path form. Holds the requested dots, since the response refers to them by index.
     Brief(Vec<Dot>),
-    /// The long form after a short request without a response: the version of the peer may not have that.
+    /// The full form, after a fast-path request timed out. The peer's version may lack the fast
+    /// path.
     Unheard,
     Full,
 }
@@ -39,25 +43,26 @@ pub(super) struct Session {
     pub(super) id: u64,
     pub(super) kind: Kind,
     pub(super) wording: Wording,
-    /// `None`: anyone.
+    /// The peer to query, or `None` to use the shared queue `anyone`.
     pub(super) peer: Option<String>,
     /// The ranges that no response has covered yet. Never empty.
     pub(super) pending: Ranges,
-    /// When to repeat the request if no piece arrives.
+    /// When to retry the request if no piece arrives.
     pub(super) renew_at: Timestamp,
     pub(super) patience_ms: u64,
     pub(super) tries: u32,
-    /// Whether a response changed the state.
+    /// Whether any response piece has changed the local state.
     pub(super) useful: bool,
     pub(super) is_begun: bool,
     pub(super) members: bool,
-    /// The peer that has answered so far, and its root; `None` if there were several peers or roots.
+    /// The responding peer and its digest, or `None` if the pieces came from several peers or
+    /// states.
     pub(super) source: Option<(String, Digest)>,
 }
 
 impl Session {
-    /// Identifies the next request. One to `anyone` differs in the last bit, so that its responses can be told from
-    /// those to requests through an inbox.
+    /// Returns the session id to put in the next request. The lowest bit is flipped for a request
+    /// to `anyone`, which distinguishes its responses from those to requests through an inbox.
     pub(super) fn question_id(&self) -> u64 {
         self.id ^ u64::from(self.peer.is_none())
     }
@@ -66,7 +71,7 @@ impl Session {
         self.id | 1 == answer.session | 1
     }
 
-    /// The content of the next request.
+    /// Builds the query for the next request.
     pub(super) fn want(&mut self, store: &Store) -> Want {
         if let Wording::Brief(asked) = &mut self.wording {
             match brief_want(store) {
@@ -93,7 +98,8 @@ impl Session {
     }
 }
 
-/// The short request, with the dots that it lists: the gaps, or, if there are none, a sketch. `None`: there are too many gaps.
+/// Builds a fast-path query and returns it with the dots that it lists. The query holds the gaps,
+/// or a sketch if there are none. Returns `None` if there are too many gaps.
 fn brief_want(store: &Store) -> Option<(Want, Vec<Dot>)> {
     let gaps = store.gaps();
     if gaps.is_empty() {
@@ -108,12 +114,12 @@ fn brief_want(store: &Store) -> Option<(Want, Vec<Dot>)> {
     Some((Want::Missed(Words::of(Layout::for_seqs_to(greatest), &dots)), dots))
 }
 
-/// Whether there are more gaps than one request lists.
+/// Returns whether the causal context has more gaps than one request can list.
 pub(super) fn has_too_many_gaps(store: &Store) -> bool {
     store.gaps().iter().map(|(_, spans)| spans.interval_count()).sum::<usize>() > GAPS_MAX
 }
 
-/// As many gaps as one request lists.
+/// Returns the first `GAPS_MAX` gaps of the causal context.
 fn some_gaps(store: &Store) -> DotSet {
     let gaps = store.gaps();
     let mut some = DotSet::default();

@@ -1,31 +1,37 @@
-//! Peers whose root differs from that of this replica. Most differences vanish as frames arrive; those that last start a repair.
+//! Tracks the peers whose state digest differs from ours, and decides when to start a repair.
+//!
+//! Most mismatches disappear when the frames in flight arrive. Only a persistent one starts a
+//! repair.
 
 use std::collections::BTreeSet;
 
 use crate::time::{Timestamp, Turn};
 
-/// The most peers kept by name.
+/// The maximum number of divergent peers tracked by name.
 const PEERS_MAX: usize = 16;
-/// How long roots may differ before a repair starts: longer than frames are under way.
+/// How long digests may differ before a repair starts. This exceeds the normal delivery time of a
+/// frame.
 const SETTLE_MS: u64 = 500;
-/// How long a replica without known gaps waits for the other side to ask first.
+/// How long a replica without known gaps waits for its peer to send the first request.
 const PRECEDENCE_MS: u64 = 250;
-/// The longest pause between repairs without effect.
+/// The upper limit for the backoff between repairs that change nothing.
 const PAUSE_MAX_MS: u64 = 16_000;
 
+/// The peers with a different digest, and the timer for the next repair.
 ///
-/// Invariant: `check_at` is set exactly if `peers` is not empty or `is_wide`.
+/// Invariant: `check_at` is set if and only if `peers` is not empty or `has_overflowed` is true.
 #[derive(Clone, Debug)]
 pub struct Suspicion {
-    /// At most [`PEERS_MAX`].
+    /// The names of the divergent peers, at most [`PEERS_MAX`].
     peers: BTreeSet<String>,
-    /// Whether there were more peers, so that agreement with these is not enough.
+    /// Whether more peers diverged than `peers` can hold, so that agreeing with all of them does
+    /// not cancel the repair.
     is_wide: bool,
     /// When to start a repair.
     check_at: Option<Timestamp>,
-    /// Whether the other side was given time to ask first.
+    /// Whether this replica has already waited for its peer to send the first request.
     has_waited: bool,
-    /// The pause before the next repair. Grows while repairs have no effect.
+    /// The delay before the next repair. It doubles after each repair that changes nothing.
     pause_ms: u64,
 }
 
@@ -36,25 +42,27 @@ impl Default for Suspicion {
 }
 
 impl Suspicion {
-    /// When to start a repair; `None`: no peer differs.
+    /// Returns when to start a repair, or `None` if no peer differs.
     pub fn due(&self) -> Option<Timestamp> {
         self.check_at
     }
 
-    /// Peers that differ; of very many only some.
+    /// Returns the names of up to `PEERS_MAX` divergent peers.
     pub fn peers(&self) -> impl ExactSizeIterator<Item = &str> {
         self.peers.iter().map(String::as_str)
     }
 
-    /// Notes that the root of a peer differs, though all its writes should have been received.
+    /// Records that a peer's digest differs although all of its writes should have arrived.
     pub fn suspect(&mut self, peer: &str, turn: &mut Turn<'_>) {
         self.suspect_after(peer, 0, turn);
     }
 
-    /// The same, but gives the peer so much more time, since its next frame may bring the missing writes.
+    /// Like `suspect`, but waits an extra `next_ms` because the peer's next frame may bring the
+    /// missing writes.
     pub fn suspect_after(&mut self, peer: &str, next_ms: u32, turn: &mut Turn<'_>) {
         if self.check_at.is_none() {
-            // Random, so that replicas that missed the same frame do not all ask at once.
+            // Add jitter, so that replicas that missed the same frame do not all send requests at
+            // once.
             let spread_ms = (turn.chance)() % SETTLE_MS;
             self.check_at = Some(turn.now.plus_ms(u64::from(next_ms) + self.pause_ms + spread_ms));
         }
@@ -65,7 +73,8 @@ impl Suspicion {
         }
     }
 
-    /// Notes that the root of a peer is equal. Writes of other peers may still be missing.
+    /// Records that a peer's digest matches. The repair stays scheduled if other peers still
+    /// differ.
     pub fn agree(&mut self, peer: &str) {
         self.pause_ms = SETTLE_MS;
         self.peers.remove(peer);
@@ -75,16 +84,16 @@ impl Suspicion {
         }
     }
 
-    /// Has a repair start now, if a peer differs.
+    /// Makes a scheduled repair due immediately.
     pub fn hurry(&mut self, now: Timestamp) {
         self.check_at = self.check_at.map(|at| at.min(now));
         self.has_waited = self.check_at.is_some();
     }
 
-    /// Whether to start a repair now. If so, no peer is suspected any more.
+    /// Returns whether to start a repair now, and clears the divergent peers if so.
     ///
-    /// `lacks_something`: whether this replica has known gaps. Without any it lets the other side ask first: else both
-    /// would, one of them in vain.
+    /// `lacks_something` reports whether this replica has known gaps. If it has none, it lets the
+    /// peer send the first request. Otherwise both would send one, and one would be wasted.
     pub fn take_due(&mut self, now: Timestamp, lacks_something: impl FnOnce() -> bool) -> bool {
         if self.check_at.is_none_or(|at| at > now) {
             return false;
@@ -98,8 +107,8 @@ impl Suspicion {
         true
     }
 
-    /// A repair has ended. If it changed nothing although roots differed, the peer lacks something of this replica and
-    /// will find out by itself: to look again soon is no use.
+    /// Adjusts the backoff after a repair. If the repair changed nothing, the peer is the one
+    /// missing writes and will notice that itself, so retrying soon is pointless.
     pub fn looked(&mut self, brought_something: bool) {
         self.pause_ms = if brought_something { SETTLE_MS } else { (self.pause_ms * 2).min(PAUSE_MAX_MS) };
     }
@@ -139,7 +148,7 @@ mod tests {
         at(0, |turn| suspicion.suspect("a", turn));
         assert!(!suspicion.take_due(Timestamp(SETTLE_MS), || false));
         assert_eq!(suspicion.due(), Some(Timestamp(SETTLE_MS + PRECEDENCE_MS)));
-        assert!(suspicion.take_due(Timestamp(SETTLE_MS + PRECEDENCE_MS), || false), "it does not wait for ever");
+        assert!(suspicion.take_due(Timestamp(SETTLE_MS + PRECEDENCE_MS), || false), "the replica waits only once");
     }
 
     #[test]

@@ -1,3 +1,5 @@
+//! Unit tests for the requesting side of repair: retries, held-back removals and bootstrap.
+
 use std::rc::Rc;
 
 use super::*;
@@ -15,7 +17,7 @@ use crate::wire::frame::Answer;
 
 const BOUNDS: Bounds = Bounds { repair_bytes: 262_144, bootstrap_ms: 1_000, has_log: false };
 
-/// Members that have the whole database, and another root than [`peers`].
+/// Creates a table of complete members whose digest differs from the one in [`peers`].
 fn members(names: &[&str]) -> Members {
     let mut members = Members::new(7_200_000, 2_000);
     for name in names {
@@ -41,18 +43,19 @@ fn tick(repair: &mut Repair, now_ms: u64, peers: Peers<'_>) -> Vec<Question> {
     repair.tick(&mut Turn { now: Timestamp(now_ms), chance: &mut || 3 }, &store, peers)
 }
 
-/// When it asks, if it suspects somebody: who lacks nothing that it knows of gives the other time to ask first.
+/// Ticks through the period in which a replica without gaps lets its peer go first, and returns
+/// when the request is due.
 fn asks_at(repair: &mut Repair, peers: Peers<'_>) -> Timestamp {
-    let first = repair.due().expect("it is looked into");
+    let first = repair.due().expect("a repair is scheduled");
     assert!(tick(repair, first.0, peers).is_empty());
-    repair.due().expect("it has waited")
+    repair.due().expect("the request is scheduled after the wait")
 }
 
-/// Ticks when it is due until it has asked so often.
+/// Ticks at each deadline until `times` requests have been sent, and returns the time of the last.
 fn ask(repair: &mut Repair, times: u64, peers: Peers<'_>) -> Timestamp {
     let mut now = Timestamp(0);
     while repair.asked < times {
-        now = now.max(repair.due().expect("it goes on"));
+        now = now.max(repair.due().expect("a timer is pending"));
         tick(repair, now.0, peers);
     }
     now
@@ -67,7 +70,7 @@ fn a_peer_that_gives_a_sign_of_life_is_not_given_up() {
     repair.suspect(&name, &mut Turn { now: Timestamp(0), chance: &mut || 3 });
     let asked_last = ask(&mut repair, NEWS_TRIES_MAX.into(), peers);
     repair.hear(&name, asked_last.plus_ms(10));
-    let again = repair.due().expect("it is asked again");
+    let again = repair.due().expect("a retry is scheduled");
     assert_eq!(again, asked_last.plus_ms(10 + RENEW_MS), "soon");
     assert_eq!(tick(&mut repair, again.0, peers).len(), 1);
     assert!(repair.take_silent().is_empty());
@@ -81,7 +84,7 @@ fn a_peer_that_does_not_answer_is_given_up() {
     let mut repair = Repair::founder(BOUNDS);
     repair.suspect(&name, &mut Turn { now: Timestamp(0), chance: &mut || 3 });
     ask(&mut repair, NEWS_TRIES_MAX.into(), peers);
-    let due = repair.due().expect("its patience ends");
+    let due = repair.due().expect("the request has a timeout");
     assert!(tick(&mut repair, due.0, peers).is_empty());
     assert_eq!(repair.take_silent(), [name]);
     assert!(repair.is_idle());
@@ -118,7 +121,7 @@ fn bootstrap_retries_if_only_an_incomplete_peer_responded() {
     let reply = Reply { from: "peer", complete: false, root: store.root(), changed: false, equal: true, bytes: 9 };
     repair.answered(&answer(ask.session, false), reply, turn, &store);
 
-    // A combiner forwards the records of members, but not their roots.
+    // A combiner forwards member records but not their digests.
     let mut members = members(&["server"]);
     members.forget_roots();
     let questions = tick(&mut repair, BOUNDS.bootstrap_ms, peers(&members));
@@ -145,7 +148,8 @@ fn what_a_description_brings_is_not_mixed_with_what_came_before_it() {
         repair.answered(&answer, reply, &mut Turn { now: Timestamp(now), chance: &mut || 3 }, &store);
         now += 1;
     }
-    // The second state may have lost what took the place of what was gone in the first.
+    // The removals of the first response are dropped, since the second state may no longer hold
+    // their replacements.
     assert_eq!(told, [Released::default(), at_once(removals(3..=4))]);
 }
 
@@ -159,7 +163,7 @@ fn a_state_is_partial_until_a_comparison_brings_what_was_left_out() {
     let half = Range { low: Dot { writer: WriterId(2), seq: Seq(0) }, ..Range::ALL };
     let late = Answer { covers: half, ..answer(99, false) };
     assert!(repair.hold_back(&late, &name, 7, Digest([1, 1]), removals(1..=1)) == Released::default());
-    assert!(repair.is_partial(), "what came late was joined but for what it removes");
+    assert!(repair.is_partial(), "the late piece was joined without its removals");
     turn(0, &mut |turn| repair.suspect(&name, turn));
     let now = asks_at(&mut repair, peers).0;
     let ask = tick(&mut repair, now, peers).remove(0).ask;
@@ -201,7 +205,7 @@ fn a_newcomer_that_left_out_removals_is_not_complete() {
     };
     let first = tick(&mut repair, 0, peers).remove(0).ask.session;
     take_in(&mut repair, &answer(first, false), "a", Digest([1, 1]));
-    // The first server dies after a piece, and another goes on.
+    // The first responder dies after one piece, and another peer sends the rest.
     let second = tick(&mut repair, 0, peers).remove(0).ask.session;
     let middle = Dot { writer: WriterId(2), seq: Seq(0) };
     let pieces = [Range { low: middle, ..Range::ALL }, Range { high: middle, ..Range::ALL }];
@@ -224,7 +228,8 @@ fn a_newcomer_does_not_take_a_part_for_the_whole_however_long_that_takes_and_how
     repair.wake(&mut Turn { now: Timestamp(now), chance: &mut || 3 }, &store);
     let session = tick(&mut repair, now, peers).remove(0).ask.session;
     for round in 0..100 {
-        // Slower than it waits for anybody, and stopped every now and then.
+        // Pieces arrive more slowly than the bootstrap timeout, and the process is paused
+        // periodically.
         now += 2 * BOUNDS.bootstrap_ms;
         if round % 5 == 0 {
             now += 20_000;
@@ -239,9 +244,9 @@ fn a_newcomer_does_not_take_a_part_for_the_whole_however_long_that_takes_and_how
         repair.answered(&piece, reply, &mut Turn { now: Timestamp(now), chance: &mut || 3 }, &store);
         assert!(!repair.is_complete(), "in round {round}");
     }
-    // When nothing comes any more, it makes do with what it has.
+    // Once the pieces stop, bootstrap times out and completes with the data received so far.
     while !repair.is_complete() {
-        now = now.max(repair.due().expect("it goes on").0);
+        now = now.max(repair.due().expect("a timer is pending").0);
         tick(&mut repair, now, peers);
     }
 }
@@ -272,7 +277,7 @@ fn of_many_with_news_none_is_asked_before_the_combiner_has_told_its_root() {
     let due = suspect(&mut repair, Timestamp(0));
     assert!(tick(&mut repair, due.0, peers).is_empty());
     assert!(repair.take_wants_telling() && !repair.take_wants_telling());
-    // Those who had news have said so again.
+    // The combiner has broadcast its digest, and a peer still differs.
     let due = suspect(&mut repair, due);
     assert_eq!(tick(&mut repair, due.0, peers).len(), 1);
     assert!(!repair.take_wants_telling());

@@ -1,4 +1,5 @@
-//! The combiner's side of combining: joins the shares of many replicas and publishes one frame.
+//! The combiner role: joins the deltas (*shares*) of many replicas and broadcasts them as one
+//! frame.
 
 use super::node::Node;
 use super::node::broadcast::CLOSING_BEAT_MS;
@@ -14,17 +15,19 @@ pub struct Combiner {
 }
 
 impl Combiner {
-    /// When to publish the shares received so far.
+    /// Returns when to publish the shares collected so far.
     pub fn due(&self) -> Option<Timestamp> {
         self.gathering.due()
     }
 
-    /// The number of the oldest message that must stay unacknowledged until then.
+    /// Returns the number of the oldest collected message, which must stay unacknowledged until its
+    /// share is published.
     pub fn first_message(&self) -> Option<u64> {
         self.gathering.first_message()
     }
 
-    /// As combiner, adds a share, which may be one of this replica itself.
+    /// Adds a share to the next combined frame and joins it locally. The share may be this
+    /// replica's own.
     pub fn take_share(&mut self, node: &mut Node, message: u64, from: Sender<'_>, chunk: &Chunk, turn: &mut Turn<'_>) {
         let Sender { record: sender, complete, root: _, bytes } = from;
         let known = (!node.log.is_kept()).then_some(&node.store);
@@ -39,11 +42,13 @@ impl Combiner {
             self.gathering.tell(sender.clone(), complete);
         }
         if sender.name != node.name {
-            // The root of a share is outdated. The sender compares the next combined frame with its own.
+            // Ignore the digest in a share, which is stale. The sender compares its digest with the
+            // next combined frame instead.
             node.members.heard(&sender.name, complete, None, turn.now);
             node.repair.hear(&sender.name, turn.now);
         }
-        // Writes that are known here are published too: other replicas may lack them, and their client was told that they are safe.
+        // Publish even the writes that are already known here. Other replicas may lack them, and
+        // their clients have been acknowledged.
         let share = Share { chunk, bytes, message };
         self.gathering.add(share, &node.store, node.config.combine_ms, turn.now);
         node.join(chunk, None, turn);
@@ -52,13 +57,16 @@ impl Combiner {
         }
         node.counts.shares += 1;
         if node.repair.is_partial() && from.root == node.store.root() {
-            // A combiner compares no roots, so nothing else would show that a repair which it gave up has left nothing out.
+            // A combiner normally compares no digests, so only this match can show that an
+            // abandoned repair left nothing missing.
             node.repair.agree(from.name(), from.complete, turn.now);
         }
     }
 
-    /// As combiner, publishes the shares of the interval. Own writes are shares like others: so they are confirmed as
-    /// soon, and the root in the frame may be ahead of its content by own writes that are still in the queue.
+    /// Broadcasts the join of the collected shares.
+    ///
+    /// Local writes go through the combiner queue like any others, so they are confirmed just as
+    /// quickly. The frame's digest may therefore cover local writes that are still in that queue.
     pub fn send_gathered(&mut self, node: &mut Node, turn: &Turn<'_>) {
         let known = (!node.log.is_kept()).then_some(&node.store);
         let Some((combined, first_message)) = self.gathering.take(known) else { return };

@@ -1,13 +1,13 @@
-//! Changes that a replica makes by itself when a join shows that two writes were concurrent.
+//! Corrective writes that a replica makes when a join reveals a race between two writes.
 //!
 //! | race | correction |
 //! |---|---|
 //! | two replicas applied one request | merge the attempts (`types/retries.rs`) |
-//! | a counter was deleted during an increment | a baseline for the total that came back |
+//! | a counter was deleted during an increment | a baseline that subtracts the deleted total |
 //! | a write missed the first TTL of its item | a cover, so that it expires with the item |
 //!
-//! Each is idempotent. For the first two the writer concerned acts at once. Others wait a moment,
-//! and step in only if it did not: it may be frozen or dead.
+//! Each correction is idempotent. For the first two, the affected writer acts immediately. Other
+//! replicas wait briefly and act only if it has not, since it may be frozen or dead.
 
 use std::collections::BTreeMap;
 
@@ -21,16 +21,18 @@ use crate::values::cell::Cell;
 use crate::values::payload::baseline::Baseline;
 use crate::wire::formats::Formats;
 
-/// Others wait between this and twice as long, at random, so that mostly one of them writes.
+/// Replicas other than the affected writer wait a random time between this and twice this, so that
+/// usually only one of them writes the correction.
 const WAIT_MS: u64 = 250;
-/// How often a baseline is put off since dots of its writer are missing, of which one may be a restart marker.
+/// How many times a baseline is postponed while dots of its writer are missing, since one of them
+/// may be a restart marker.
 const TRIES: u8 = 16;
 
-/// What waits to be corrected.
+/// The pending corrections and the time at which they are due.
 #[derive(Debug, Default)]
 pub struct Corrections {
     due: Option<Timestamp>,
-    /// Deleted totals that have come back, with the tries that are left.
+    /// Deleted counter totals that have reappeared, each with its remaining number of tries.
     totals: Vec<(Cell, Baseline, u8)>,
     uncovered: BTreeMap<ItemKey, Uncovered>,
 }
@@ -45,7 +47,7 @@ impl Corrections {
         Some(due).max(node.caught_up_at())
     }
 
-    /// Takes up what the store has noticed while it joined.
+    /// Schedules corrections for the races that the store detected during joins.
     pub fn plan(&mut self, node: &mut Node, idempotency: &mut Idempotency, turn: &mut Turn<'_>) {
         // During a repair an entry that seems removed may just not have arrived.
         if node.is_whole() && idempotency.merge_attempts(node) {
@@ -67,7 +69,7 @@ impl Corrections {
         }
     }
 
-    /// Makes the corrections that are due by then, and still needed.
+    /// Writes the corrections that are due at `by` and still needed.
     pub fn make(&mut self, node: &mut Node, idempotency: &mut Idempotency, by: Timestamp, turn: &mut Turn<'_>) {
         self.plan(node, idempotency, turn);
         if self.due(node).is_none_or(|at| at > by) {

@@ -1,6 +1,7 @@
 //! All timers of a replica, in one table.
 //!
-//! Deadlines are computed from the state that they depend on, so none can be forgotten or left over.
+//! Each deadline is computed from the state that it depends on, so a timer can be neither forgotten
+//! nor left running.
 
 use super::triggers::ATTEMPTS_MAX;
 use super::{Replica, repair};
@@ -12,23 +13,23 @@ use crate::wire::frame::Body;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Deadline {
-    /// As combiner: publish the shares of the interval.
+    /// Publish the shares that this replica has collected as combiner.
     Combined,
-    /// Send the burst of own writes.
+    /// Send the batch of local writes.
     Burst,
-    /// Send failed frames again.
+    /// Resend the frames whose publish failed.
     Resend,
-    /// The combiner was silent for too long after a share: publish without it.
+    /// Broadcast directly, because the combiner has been silent for too long after a share.
     CombinerSilent,
-    /// Send or repeat requests for repair; or end the search of a newcomer.
+    /// Send or retry repair requests, or end the bootstrap search.
     Repair,
-    /// Send lease and root again.
+    /// Send a heartbeat with the awake period and state digest.
     Beat,
-    /// Send to neighbours in the overlay, or notice silent ones.
+    /// Send to overlay neighbours, or detect silent ones.
     Overlay,
-    /// Request or continue a snapshot for the log.
+    /// Request or continue a snapshot for the broker log.
     Snapshot,
-    /// Read a log that may lack the state of this replica.
+    /// Replay the broker log to check that it contains this replica's state.
     LogCheck,
     /// Remove expired idempotency records and token dependencies.
     Records,
@@ -36,19 +37,20 @@ pub enum Deadline {
     Expire,
     /// Begin a garbage collection of expired items, or give one up.
     Collect,
-    /// Make corrections.
+    /// Write the pending corrections for races between writes.
     Correct,
-    /// Look whether folding has anything to do.
+    /// Check whether a folding step is due.
     Fold,
-    /// Work on views that are behind.
+    /// Continue evaluating views that lag behind the store.
     Views,
-    /// Ask for the attempt of a trigger, or give up one that was handed to this replica.
+    /// Request a trigger attempt, or time out one that was assigned to this replica.
     Trigger,
-    /// Time out a claim for rights or a held rejection, or ask another peer for its root.
+    /// Time out a counter lease claim or a delayed rejection, or retry the inbox check.
     Claim,
-    /// Send a probe again that has not come back.
+    /// Resend a probe that has not come back through the inbox.
     Probe,
-    /// Only to be called: so an idle replica does not mistake the pause for a freeze.
+    /// Request a call with no work to do, so that an idle replica does not mistake the pause for a
+    /// freeze.
     Alive,
 }
 
@@ -72,7 +74,7 @@ impl Deadline {
 }
 
 impl Replica {
-    /// Does what is due.
+    /// Runs the replication work whose deadlines have passed.
     pub(super) fn work(&mut self, turn: &mut Turn<'_>) {
         self.node.members.expire(turn.now);
         self.node.follow_ledger();
@@ -120,7 +122,8 @@ impl Replica {
         }
     }
 
-    /// Does what views, triggers and leases have due. It comes last in a call, since it follows from all that the call has changed.
+    /// Runs the due work of views, triggers, counter leases and expiry. This comes last in a call
+    /// because it depends on all of the call's changes.
     pub(super) fn run_programs(&mut self, turn: &mut Turn<'_>) {
         self.follow_changes(TURN_ROWS, turn);
         if !self.node.is_awake {
@@ -137,7 +140,7 @@ impl Replica {
             }
             self.follow_changes(TURN_ROWS, turn);
         }
-        // Before the triggers, since nothing asks for another call when the check ends.
+        // Advance the inbox check before the triggers, since no timer fires when the check ends.
         if self.node.inbox_check.is_pending() {
             self.node.check_inbox(turn);
         }
@@ -168,8 +171,8 @@ impl Replica {
         self.needs_inbox_check() || !self.triggers.is_idle()
     }
 
-    /// `None`: nothing is due at any time.
-    // Every call asks for each deadline twice; inlined, the `match` costs nothing.
+    /// Returns when `deadline` is due, or `None` if it is not scheduled.
+    // Every call evaluates each deadline twice. Inlining eliminates the `match`.
     #[inline(always)]
     fn due_at(&self, deadline: Deadline, now: Timestamp) -> Option<Timestamp> {
         match deadline {
@@ -206,9 +209,9 @@ impl Replica {
         self.due_at(deadline, now).is_some_and(|at| at <= now)
     }
 
-    /// The latest time for the next call.
+    /// Returns the earliest of all deadlines, by which the host must call again.
     pub(super) fn next_tick(&self, now: Timestamp) -> Option<Timestamp> {
-        // One list of all is too long for the compiler to unroll, and this runs in every call.
+        // This runs in every call, and a single list would be too long for the compiler to unroll.
         let both = [self.earliest(Deadline::OF_REPLICATION, now), self.earliest(Deadline::OF_PROGRAMS, now)];
         both.into_iter().flatten().min()
     }
@@ -224,7 +227,8 @@ impl Replica {
         next
     }
 
-    /// Passes the changes of the store on to views and triggers. Views then work on about so many rows.
+    /// Passes the store's changes to views and triggers, then lets the views process about `rows`
+    /// rows.
     #[inline]
     pub(super) fn follow_changes(&mut self, rows: usize, turn: &mut Turn<'_>) {
         if !self.node.store.feed.changes.is_empty() || self.views.has_news() {

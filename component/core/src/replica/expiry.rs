@@ -1,29 +1,31 @@
-//! The clock for TTLs, and when expired entries may be collected.
+//! Maintains the clock for TTLs and schedules the garbage collection of expired entries.
 //!
-//! Removal replicates, so a replica that removed an item without knowing of its extension would
-//! destroy it everywhere. It therefore waits for a grace period, and then reads its inbox to the
-//! end.
+//! Removals replicate, so a replica that collected an item without knowing that its TTL was
+//! extended would destroy it everywhere. A replica therefore waits for a grace period and drains
+//! its inbox before it collects.
 
 use super::node::Node;
 use super::node::barrier::{Mark, PROBE_MS};
 use crate::store::GRACE_MS;
 use crate::time::{Timestamp, Turn};
 
-/// Collections happen at multiples of this, so that replicas pass through the same state digests.
+/// Collections are aligned to multiples of this interval, so that replicas pass through the same
+/// state digests.
 const ROUND_MS: u64 = 5_000;
-/// How long a collection waits for its probe and for the check of the inbox.
+/// How long a collection waits for its probe and for the inbox check.
 const TIMEOUT_MS: u64 = 2 * PROBE_MS as u64;
 
 /// The state of garbage collection for expired entries.
 #[derive(Debug, Default)]
 pub struct Collector {
-    /// How far this replica's clock is certainly ahead. Items expire that much later.
+    /// How far the local clock is known to be ahead of the cluster. Items expire that much later.
     clock_ahead_ms: u64,
-    /// How far it may be ahead. Collection cannot be undone, so it waits that much longer.
+    /// How far the local clock may be ahead. Collection cannot be undone, so it waits that much
+    /// longer.
     suspected_ahead_ms: u64,
-    /// The probe that a collection waits for, and when it began.
+    /// The probe that the current collection waits for, and the time at which the collection began.
     waiting: Option<(Mark, Timestamp)>,
-    /// Whether that collection has made a step and has more to do.
+    /// Whether the current collection has run one step and has more entries to remove.
     is_under_way: bool,
     not_before: Timestamp,
     /// Whether the replica has loaded a checkpoint, which may be older than those of its peers.
@@ -45,7 +47,8 @@ impl Collector {
         self.has_loaded = true;
     }
 
-    /// Sets the time by which items expire, and removes expired records.
+    /// Advances the store's TTL clock and removes expired idempotency records and token
+    /// dependencies.
     pub fn advance_time(&mut self, node: &mut Node, now: Timestamp) {
         self.suspected_ahead_ms = node.clock_ahead_ms(now, |_| true);
         self.clock_ahead_ms = match self.suspected_ahead_ms {
@@ -63,15 +66,16 @@ impl Collector {
         deadline.plus_ms(self.clock_ahead_ms)
     }
 
-    /// How long after its deadline an item is collected.
+    /// Returns how long after its deadline an item is collected.
     fn grace_ms(&self, node: &Node, now: Timestamp) -> u64 {
-        // Peers with a later checkpoint may yet start. Older members remove expired entries by
-        // themselves, and what they write afterwards can look as if it had expired too.
+        // Wait a full retention in two cases. Peers with a newer checkpoint may still start.
+        // Members with an older version remove expired entries on their own, and their later writes
+        // can look expired too.
         let is_unsure = (self.has_loaded && node.members.len() <= 1) || node.has_older_members(now);
         if is_unsure && !is_short_of_memory(node) { node.config.retention_ms.max(GRACE_MS) } else { GRACE_MS }
     }
 
-    /// When the next collection begins, or the present one times out.
+    /// Returns when the next collection begins or the current one times out.
     pub fn collection_due(&self, node: &Node, now: Timestamp) -> Option<Timestamp> {
         if let Some((_, began)) = self.waiting {
             // A clock that jumps back must not postpone the timeout.
@@ -84,9 +88,9 @@ impl Collector {
         Some(at.plus_ms(self.suspected_ahead_ms)).max(not_before)
     }
 
-    /// Postpones collection if a statement has arrived that is about due. It is part of a backlog
-    /// or a repair, and the rest may hold its extension, or entries that would not expire without
-    /// it.
+    /// Postpones collection if a newly received expiry entry is already about due. Such an entry is
+    /// part of a backlog or repair, whose remainder may extend the TTL or hold entries that need it
+    /// in order to expire.
     fn await_backlog(&mut self, node: &mut Node, now: Timestamp) {
         let earliest = node.store.take_earliest_added_deadline();
         let is_late = |at: Timestamp| self.local_time(at).plus_ms(GRACE_MS - ROUND_MS) <= now;
@@ -114,7 +118,8 @@ impl Collector {
         if !is_sure && !is_due {
             return;
         }
-        // Frames that the inbox has dropped are repaired within a retention.
+        // If the inbox may have dropped frames, wait a full retention, within which repair recovers
+        // them.
         let grace_ms = if is_sure { self.grace_ms(node, turn.now) } else { node.config.retention_ms.max(GRACE_MS) };
         let round = began.min(turn.now).0.saturating_sub(self.suspected_ahead_ms) / ROUND_MS * ROUND_MS;
         let horizon = Timestamp(round.saturating_sub(grace_ms));
@@ -126,18 +131,18 @@ impl Collector {
         }
         self.waiting = None;
         self.not_before = if is_sure { turn.now } else { turn.now.plus_ms(ROUND_MS) };
-        // Replicas take their steps in different orders, so only the last digest is shared.
+        // Replicas collect in different orders, so only the final digest is worth recording.
         if has_changed || was_under_way {
             node.recent_roots.note(node.store.root());
         }
     }
 
-    /// When the next idempotency record or token dependency expires.
+    /// Returns when the next idempotency record or token dependency expires.
     pub fn records_due(&self, node: &Node) -> Option<Timestamp> {
         node.store.next_record_deadline().filter(|_| node.is_whole()).map(|at| self.local_time(at))
     }
 
-    /// When the next item expires.
+    /// Returns when the next item expires, by the local clock.
     pub fn expiry_due(&self, node: &Node) -> Option<Timestamp> {
         node.store.next_deadline().filter(|_| node.is_awake).map(|at| self.local_time(at))
     }

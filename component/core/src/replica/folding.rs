@@ -1,6 +1,6 @@
-//! Folding: garbage collection of dead writers. `docs/internals/folding.md` has the protocol.
+//! Folding: garbage collection of dead writers. `docs/internals/folding.md` describes the protocol.
 //!
-//! This module schedules folding and makes its writes. `round` works out what is due, and `rescue`
+//! This module schedules folding and makes its writes. `round` computes the next step, and `rescue`
 //! restores writes that were folded away during an outage. The results are ordinary entries
 //! (`values/payload/fold.rs`), which the store indexes in `store/sums.rs` and `store/retired.rs`.
 
@@ -22,27 +22,28 @@ use crate::values::payload::fold::Fold;
 use rescue::Rescue;
 use round::Round;
 
-/// The most transactions of one call. The rest follows after the next probe, so clients are served in between.
+/// The maximum number of folding transactions per call. The rest runs after the next probe, so that
+/// clients are served in between.
 const STEPS_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub struct Folding {
     pub rescue: Rescue,
-    /// When to look next whether anything is due.
+    /// When to next check for a due folding step.
     look_at: Timestamp,
-    /// The number of the probe that is under way, and when it was sent.
+    /// The number and send time of the probe in flight.
     probe: Option<(u64, Timestamp)>,
     has_lost_probe: bool,
     /// When this replica last withdrew proposals.
     withdrew_at: Option<Timestamp>,
-    /// The node's `ledger_generation` when `look_at` was set.
+    /// The node's `fold_generation` at the time `check_at` was set.
     generation: u64,
 }
 
 impl Folding {
-    /// When to check whether anything is to be folded.
+    /// Returns when to next check for a due folding step.
     pub fn due(&self, node: &Node, now: Timestamp) -> Option<Timestamp> {
-        // A new proposal is checked at once: after a freeze an objection would come too late.
+        // Check a new proposal immediately, since an objection after a freeze would come too late.
         let at = if self.generation == node.ledger_generation { self.look_at } else { Timestamp(0) };
         // A clock that jumps back must not postpone the check.
         let is_far = at.since_ms(now) > node.config.retention_ms + WRITER_MAX_MS;
@@ -58,14 +59,15 @@ impl Folding {
     }
 
     fn has_work(&self, node: &Node, now: Timestamp) -> bool {
-        // Two replicas that go on differing take turns.
+        // Pause after a withdrawal, so that two replicas that keep disagreeing take turns.
         let pauses = self.withdrew_at.is_some_and(|at| now.0.abs_diff(at.0) < node.pace().round_ms / 8);
         let round = round(node, now);
         let has_room = !node.outbox.is_busy() && !node.log.is_full();
         has_room && !pauses && if holder(node, now).is_some() { round.disagrees() } else { round.is_due() }
     }
 
-    /// Sends a probe if anything is due. What waits in the inbox may withdraw a proposal, and a replica that is cut off must not fold.
+    /// Sends a probe if a folding step is due. The step waits for the probe because the inbox may
+    /// hold a withdrawal, and because a disconnected replica must not fold.
     pub fn tick(&mut self, node: &mut Node, turn: &mut Turn<'_>) {
         let Pace { round_ms, age_ms, .. } = node.pace();
         if let Some((_, sent)) = self.probe
@@ -74,7 +76,7 @@ impl Folding {
             self.schedule(node, sent.plus_ms(PROBE_MS.into()));
             return;
         }
-        // Replicas look at different times, so that mostly one of them writes.
+        // Stagger the checks by replica name, so that usually only one replica writes.
         let pause_ms = if node.store.is_empty() { age_ms } else { round_ms / 8 };
         self.schedule(node, turn.now.plus_ms(pause_ms + hash([node.name.as_bytes()]) % (round_ms / 8)));
         if self.probe.take().is_some() {
@@ -88,14 +90,15 @@ impl Folding {
         }
     }
 
-    /// Folds, if this is the probe that was sent for it.
+    /// Runs the due folding step if `number` is the probe that `tick` sent.
     pub fn take_probe(&mut self, node: &mut Node, number: u64, turn: &mut Turn<'_>) {
         if !barrier::take_if_awaited(&mut self.probe, number, turn.now) {
             return;
         }
         self.has_lost_probe = false;
         node.follow_ledger();
-        // After an outage the inbox may have expired, with writes that the others have folded.
+        // After an outage the inbox may have expired, losing writes that other replicas have
+        // folded.
         let is_current = !node.outage.is_on() && !node.inbox_check.is_pending();
         if is_current && node.can_decide() && self.has_work(node, turn.now) {
             self.fold(node, turn);
@@ -151,18 +154,19 @@ fn round(node: &Node, now: Timestamp) -> Round<'_> {
     Round { store: &node.store, pace: node.pace(), since: Timestamp(node.incarnation), now }
 }
 
-/// A member that keeps the cluster from folding, with the reason.
+/// Returns the reason and the name of a member that blocks folding, if there is one.
 fn holder(node: &Node, now: Timestamp) -> Option<(&'static str, &str)> {
     let own = node.holds_folding.then_some(&*node.name);
     let member = own.or_else(|| node.members.against_folding(now)).map(|name| ("member", name));
     member.or_else(|| node.clocks.lately_off(node.pace().wait_ms / 2, now).map(|name| ("clock", name)))
 }
 
-/// Gives whether all are summed.
+/// Replaces old counter totals by sums, up to the limit for one call. Returns whether it finished.
 fn sum_counters(node: &mut Node, writer: WriterId, turn: &mut Turn<'_>) -> bool {
     let until = round(node, turn.now).until(node.pace().wait_ms);
     let counters = node.store.counters_to_sum(until, STEPS_MAX);
-    // Each step begins with the anchor of the one before.
+    // The slices overlap by one writer, so that each step starts with the anchor of the previous
+    // sum.
     let steps = counters.iter().flat_map(|(cell, all)| {
         (0..all.len() - 1).step_by(REMOVALS_MAX).map(move |at| (cell, &all[at..all.len().min(at + REMOVALS_MAX + 1)]))
     });

@@ -16,17 +16,19 @@ use crate::types::once::Once;
 use crate::types::retries::Retried;
 use crate::wire::formats::Formats;
 
-/// The number that marks a request held here. Those of claims for rights are random.
+/// The claim number that marks a request held by this module. Claims for counter leases use random
+/// numbers.
 pub const HELD: u64 = 0;
-/// After this time the client is told to retry.
+/// How long a rejection is delayed at most. After that, the client gets a retryable error.
 const TIMEOUT_MS: u64 = 2 * PROBE_MS as u64;
 const WAITING_MAX: usize = 1_000;
 
 #[derive(Debug, Default)]
 pub struct Idempotency {
-    /// The writes whose rejection waits for a probe, by key, with the time when the wait began.
+    /// The writes whose rejection is waiting for a probe, by idempotency key, with the start of the
+    /// wait.
     held: BTreeMap<String, (Mark, Timestamp)>,
-    /// The keys with a duplicate attempt that a write has yet to cancel.
+    /// The idempotency keys with a duplicate attempt that still has to be cancelled by a write.
     duplicated: BTreeSet<String>,
 }
 
@@ -39,7 +41,7 @@ impl Idempotency {
         !self.held.is_empty()
     }
 
-    /// When the first held request times out.
+    /// Returns when the first held request times out.
     pub fn due(&self) -> Option<Timestamp> {
         self.held.values().map(|(_, began)| began.plus_ms(TIMEOUT_MS)).min()
     }
@@ -98,7 +100,7 @@ impl Idempotency {
         is_urgent
     }
 
-    /// Makes the writes that [`Self::merge_attempts`] has planned.
+    /// Writes the cancellations that [`Self::merge_attempts`] has scheduled.
     pub fn cancel_planned(&mut self, node: &mut Node, turn: &mut Turn<'_>) {
         let keys = std::mem::take(&mut self.duplicated);
         if node.members.without(Formats::WITH_REPEATS, turn.now).is_none() {
@@ -107,7 +109,7 @@ impl Idempotency {
     }
 }
 
-/// Keeps the record of a retried request for longer, if it is about to expire.
+/// Extends the idempotency record of a retried request if it is about to expire.
 pub fn extend_window(node: &mut Node, once: &Once, turn: &mut Turn<'_>) {
     if once.needs_extension(&node.store, node.writer.key_retention) {
         let (stamp, retention) = (node.writer.clock.tick(turn.now), node.writer.key_retention);
@@ -117,8 +119,8 @@ pub fn extend_window(node: &mut Node, once: &Once, turn: &mut Turn<'_>) {
 
 fn cancel_attempts(node: &mut Node, key: &str, turn: &mut Turn<'_>) {
     for retried in Retried::all(&node.store, key) {
-        // One by one, since together they may not fit a frame. Records go last, so that others
-        // can finish the work.
+        // Write each cancellation separately, since together they may not fit in a frame. Drop the
+        // records last, so that another replica can finish if this one dies.
         let records = retried.settled_records(&node.store);
         for cancellation in retried.cancellations(&node.store) {
             node.correct(|write| cancellation.write(write), turn);

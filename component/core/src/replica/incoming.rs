@@ -1,4 +1,4 @@
-//! Frames in: one handler for each kind.
+//! Decodes incoming frames and dispatches each kind to its handler.
 
 use super::Replica;
 use super::node::barrier::PROBE_MS;
@@ -11,7 +11,8 @@ use crate::wire::frame::{Body, Combined, Frame, HEADER_MAX_BYTES, OverlayDelta, 
 use crate::wire::writes::Writes;
 
 impl Replica {
-    /// Decodes a frame with [`Frame::open`]. Others are counted.
+    /// Decodes a frame with [`Frame::open`]. If the frame is invalid, counts it as dropped and
+    /// returns `None`.
     pub(super) fn open<'a>(&mut self, body: &'a [u8]) -> Option<(Frame, Writes<'a>)> {
         self.node.counts.received.frames += 1;
         self.node.counts.received.bytes += body.len() as u64;
@@ -31,7 +32,7 @@ impl Replica {
         None
     }
 
-    /// Handles a frame of so many bytes, with its writes.
+    /// Dispatches a decoded frame to its handler. `bytes` is the size of the received message.
     pub(super) fn take_in(&mut self, frame: Frame, writes: Writes<'_>, bytes: usize, turn: &mut Turn<'_>) {
         let Frame { era: _, sender, complete, root, log, body } = frame;
         self.node.log.merge(log);
@@ -84,7 +85,8 @@ impl Replica {
         }
     }
 
-    /// Its root is not compared: where other writes go through the combiner, it differs from those of all receivers.
+    /// Handles a frame with counter leases. Its digest is not compared, because it differs from
+    /// every receiver's when other writes go through the combiner.
     fn take_lease(&mut self, from: Sender<'_>, writes: Writes<'_>, turn: &mut Turn<'_>) {
         self.node.log.grow(from.bytes);
         if self.node.hear(from, Root::Old, turn) {
@@ -138,7 +140,7 @@ impl Replica {
         }
         let (from, Sender { record, complete, root, .. }) = (sender.name(), sender);
         if from == self.node.name {
-            // Sent to itself by an earlier incarnation without neighbours.
+            // An earlier incarnation without neighbours sent this frame to its own inbox.
             if let Some(chunk) = self.node.resolve(link.chunk) {
                 self.node.make_room(&chunk, turn);
                 self.node.join(&chunk, None, turn);

@@ -1,4 +1,4 @@
-//! The WIT interfaces that address a single feature.
+//! The methods of `Replica` that delegate a WIT interface to a single feature.
 
 use dayfly_crypto::ClusterKeys;
 
@@ -17,43 +17,45 @@ use crate::types::once::Retention;
 use crate::wire::frame::Frame;
 
 impl Replica {
-    /// Sets the window and the budget of the idempotency keys that it records from now on.
+    /// Sets the lifetime and the memory budget for idempotency keys recorded from now on.
     pub fn limit_keys(&mut self, limits: KeyLimits) {
         self.node.writer.key_retention = Retention::new(limits, self.node.config.store_bytes);
     }
 
-    /// The connection to the broker was lost, and there is a new one.
+    /// Reports that the host has reconnected to the broker, so frames may have been missed.
     pub fn reconnected(&mut self) {
         self.node.inbox_check.doubt();
     }
 
-    /// Keeps the cluster from folding while this replica is a member.
+    /// Prevents the cluster from folding while this replica is a member.
     pub fn hold_folding(&mut self) {
         self.node.holds_folding = true;
     }
 
-    /// Changes whenever [`Self::is_part_retired`] may have another answer.
+    /// Returns a counter that changes whenever the result of [`Self::is_part_retired`] may have
+    /// changed.
     pub fn folding_generation(&self) -> u64 {
         self.node.ledger_generation
     }
 
-    /// Whether the stored part with this key is of a writer that is forgotten.
+    /// Returns whether the checkpoint part with this key belongs to a retired writer and can be
+    /// deleted.
     pub fn is_part_retired(&self, key: &str) -> bool {
         let writer = key.split('-').next().and_then(|id| u128::from_str_radix(id, 16).ok());
         writer.is_some_and(|writer| self.node.store.is_retired(WriterId(writer)))
     }
 
-    /// Names the hosts that triggers may call.
+    /// Sets the hosts that trigger webhooks may call.
     pub fn allow_calls(&mut self, hosts: Hosts) {
         self.triggers.allow_calls(hosts);
     }
 
-    /// The calls to begin, each given once.
+    /// Returns the webhook calls that the host should start. Each call is returned only once.
     pub fn take_calls(&mut self) -> Vec<Call> {
         self.triggers.take_calls()
     }
 
-    /// Takes in the answer to a call, or why there is none.
+    /// Handles the response to a webhook call, or the reason why the call failed.
     pub fn settle_call(&mut self, id: u64, outcome: Result<Reply, String>, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
         self.triggers.end_call(&mut self.node, id, outcome, turn);
@@ -61,7 +63,8 @@ impl Replica {
         self.effects(turn)
     }
 
-    /// Sends to these neighbours from now on, once an interval; without any, to everyone.
+    /// Sets the overlay neighbours, to which writes are sent once per interval. An empty list
+    /// returns to broadcasting.
     pub fn set_neighbours(
         &mut self,
         neighbours: &[String],
@@ -80,28 +83,31 @@ impl Replica {
         Ok(self.effects(turn))
     }
 
-    /// The overlay, if there is one. For tests.
+    /// Returns the overlay state if neighbours are set, for inspection by tests.
     pub fn overlay(&self) -> Option<&Overlay> {
         self.node.overlay.as_ref()
     }
 
-    /// How many live entries a frame brings; `None`: it is no frame of this cluster.
+    /// Returns the number of live entries in an encoded frame, or `None` if it is not a valid frame
+    /// of this cluster.
     pub fn elements(&self, body: &[u8]) -> Option<u64> {
         let frame = Frame::decode(body, &self.node.config.cluster).ok()?;
         Some(frame.body.entry_count() as u64)
     }
 
-    /// Has [`Replica::changed`] tell when the answer to this read may be another. Gives the number by which it does.
+    /// Starts watching a read request. Returns the id that [`Replica::changed`] reports when the
+    /// response may have changed.
     pub fn watch(&mut self, request: &Request) -> u64 {
         self.watches.watch(&mut self.node, request, self.calls.last_at)
     }
 
-    /// Ends a watch.
+    /// Cancels a watch.
     pub fn unwatch(&mut self, watch: u64) {
         self.watches.unwatch(&mut self.node, watch);
     }
 
-    /// The watches whose reads may have another answer than when this was last called, or than when they began.
+    /// Returns the watches whose responses may have changed since the last call or since they were
+    /// started.
     pub fn changed(&mut self, turn: &Turn<'_>) -> Vec<u64> {
         self.watches.changed(&mut self.node, turn)
     }
@@ -117,17 +123,17 @@ impl Replica {
         self.journal.take(&mut self.node)
     }
 
-    /// Has it seal and open with these keys. To be called right after its start.
+    /// Sets the cluster keys for encrypting and decrypting. Must be called right after `start`.
     pub fn set_cluster_keys(&mut self, keys: ClusterKeys) {
         self.sealing.set_keys(keys);
     }
 
-    /// How the keys fit what was loaded and replayed.
+    /// Returns whether the cluster keys could decrypt the loaded checkpoint and the replayed log.
     pub fn key_state(&self) -> &KeyState {
         self.sealing.state()
     }
 
-    /// Seals a part of [`Self::save`].
+    /// Encrypts a checkpoint part returned by [`Self::save`].
     pub fn seal_part(&self, chunk: Vec<u8>, turn: &mut Turn<'_>) -> Vec<u8> {
         self.sealing.seal_part(chunk, turn)
     }

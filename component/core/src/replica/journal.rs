@@ -1,8 +1,8 @@
-//! Deltas of the state, for a host that stores every change before a response reveals it.
+//! Produces state deltas for a host that persists every change before a response reveals it.
 //!
-//! A delta is found by comparing the state with its earlier self, so no code that writes or joins
-//! has to report to the journal. An entry never changes under its dot, which leaves two kinds of
-//! change: a dot is seen for the first time, or it dies.
+//! A delta is computed by comparing the state with a summary of its previous version, so writes and
+//! joins need not report to the journal. The entry of a dot never changes, which leaves two kinds
+//! of change: a dot is seen for the first time, or its entry is removed.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,8 @@ use crate::ids::dot::WriterId;
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::store::{Range, Store};
 
-/// The largest delta, in frames. It leaves room for the largest write and what accompanies it.
+/// The maximum size of a delta, in frames. It leaves room for the largest write and its bookkeeping
+/// entries.
 const DELTA_MAX_FRAMES: usize = 4;
 
 /// The state as of the last delta, without its values.
@@ -24,7 +25,7 @@ pub struct Journal {
     writers: BTreeMap<WriterId, Reported>,
 }
 
-/// The dots of one writer that deltas have covered.
+/// The dots of one writer that earlier deltas have reported.
 #[derive(Debug, Default)]
 struct Reported {
     seen: Intervals,
@@ -49,7 +50,7 @@ impl Journal {
         Some(dots.into_iter().map(part).collect())
     }
 
-    /// Returns the dots that were first seen, or died, since the last call.
+    /// Returns the dots that were first seen or removed since the last call.
     fn advance(&mut self, store: &mut Store) -> DotSet {
         let mut changed = DotSet::default();
         if self.digest.replace(store.root()) == Some(store.root()) {

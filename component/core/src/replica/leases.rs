@@ -1,7 +1,9 @@
-//! Getting the rights for decrements of bounded counters. `docs/guides/bounded-counters.md` has the protocol and what it rests on.
+//! Acquires counter leases for decrements of bounded counters. `docs/guides/bounded-counters.md`
+//! describes the protocol and its assumptions.
 //!
-//! It is mutual exclusion by "write your flag, then read the others": a confirmed lease is in every inbox, and the probe behind it reads
-//! the own inbox to its end. Conflicts are settled as in Lamport's one-bit algorithm: later leases give way, and earlier ones wait for that.
+//! This is mutual exclusion of the form "write your flag, then read the others". A confirmed lease
+//! is in every inbox, and a subsequent probe drains the local inbox. Conflicts are resolved as in
+//! Lamport's one-bit algorithm: later leases back off, and earlier ones wait for them.
 
 use std::collections::BTreeMap;
 
@@ -23,24 +25,26 @@ use crate::values::catalog::Catalog;
 use crate::values::cell::DataType;
 use crate::wire::frame::Body;
 
-/// How long a request waits for its rights.
+/// How long a decrement waits for its counter lease.
 const PATIENCE_MS: u64 = 5_000;
-/// A host asks again at once. After this time it seems not to, and an equal request of a client takes the claim over.
+/// A host retries a pending request immediately. If it has not done so within this time, an
+/// identical client request may take over the claim.
 const ABANDONED_MS: u64 = 900;
 const CLAIMS_MAX: usize = 1_000;
 
 #[derive(Debug, Default)]
 pub struct Claims {
-    /// The requests that wait for rights, by the number in their header `dayfly-lease`.
+    /// The requests that are waiting for a counter lease, by the number in their `dayfly-lease`
+    /// header.
     open: BTreeMap<u64, Claim>,
-    /// Among these are the leases of an earlier incarnation that others may not know to be gone.
+    /// Dots that include the leases of an earlier incarnation, which peers may still consider held.
     orphans: DotSet,
 }
 
 #[derive(Debug)]
 struct Claim {
     needs: Vec<Need>,
-    /// One for each need, or none.
+    /// The dots of the lease entries: one for each need, or none before they are written.
     leases: Vec<Dot>,
     stage: Stage,
     began: Timestamp,
@@ -49,10 +53,11 @@ struct Claim {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// It has no leases, and waits until the rights are free.
+    /// The claim holds no leases and is waiting for the rights to become free.
     Waiting,
     Publishing(FrameId),
-    /// Behind this probe, whoever has a lease that is unknown here knows these.
+    /// The broker has confirmed the leases. Once this probe returns, any replica with a lease that
+    /// is unknown here has seen ours.
     Confirmed(Mark),
 }
 
@@ -65,20 +70,23 @@ impl Claims {
         self.open.is_empty()
     }
 
-    /// Ends all claims after a freeze beyond the retention, in which these writes were not confirmed.
+    /// Drops all claims after a freeze longer than the retention. Their leases and the unconfirmed
+    /// writes in `unsettled` become orphans.
     pub fn start_anew(&mut self, unsettled: &[Written]) {
         let leases = std::mem::take(&mut self.open).into_values().flat_map(|claim| claim.leases);
         self.orphans.extend(&leases.collect());
         unsettled.iter().for_each(|written| self.orphans.extend(&written.dots));
     }
 
-    /// When the first runs out of time.
+    /// Returns when the first claim times out.
     pub fn due(&self) -> Option<Timestamp> {
         self.open.values().map(|claim| claim.began.plus_ms(PATIENCE_MS)).min()
     }
 
-    /// Gives the decrements of bounded counters among these operations their leases. [`Refusal::Leasing`]: not yet. After any other outcome
-    /// the caller ends the claim, whose number is in `number` then.
+    /// Acquires and attaches the counter leases that the decrements in `operations` need.
+    ///
+    /// Returns [`Refusal::Leasing`] while the leases are pending. After any other result, the
+    /// caller must end the claim whose number is in `number`.
     pub fn cover(
         &mut self,
         node: &mut Node,
@@ -91,7 +99,7 @@ impl Claims {
         if needs.is_empty() {
             return Ok(());
         }
-        // A repeated increment counts twice until it is corrected.
+        // A retried increment counts twice until it is corrected, so wait for pending corrections.
         let can_judge = node.can_decide() && corrections.is_idle();
         if can_judge {
             let is_own = |lease| self.open.values().any(|claim| claim.leases.contains(&lease));
@@ -139,7 +147,8 @@ impl Claims {
         Ok(number)
     }
 
-    /// Publishes them to every inbox, whichever way other writes take: only then does the confirmation say that all have them.
+    /// Writes the lease entries and broadcasts them directly, bypassing any combiner or overlay.
+    /// Only then does the broker's confirm prove that they are in every inbox.
     fn take_leases(
         &mut self,
         node: &mut Node,
@@ -165,7 +174,7 @@ impl Claims {
         Ok(())
     }
 
-    /// Notes the outcome of a publish, which may be that of leases.
+    /// Handles the publish outcome of a lease frame. Outcomes of other frames are ignored.
     pub fn settle(&mut self, node: &mut Node, Receipt { id, verdict }: Receipt, turn: &mut Turn<'_>) {
         let Some((number, claim)) = self.open.iter_mut().find(|(_, claim)| claim.stage == Stage::Publishing(id)) else {
             return;
@@ -178,7 +187,7 @@ impl Claims {
         }
     }
 
-    /// Removes what is left of the leases of a claim.
+    /// Removes the remaining lease entries of a claim and returns it to the waiting stage.
     fn give_back(&mut self, node: &mut Node, number: u64, turn: &mut Turn<'_>) {
         let Some(claim) = self.open.get_mut(&number) else { return };
         claim.stage = Stage::Waiting;
@@ -187,7 +196,8 @@ impl Claims {
         drop_leases(node, &leases, turn);
     }
 
-    /// Removes the leases of an earlier incarnation, once its decrements were made again.
+    /// Removes the leases of an earlier incarnation. Called after its decrements have been
+    /// reapplied.
     pub fn give_back_orphans(&mut self, node: &mut Node, turn: &mut Turn<'_>) {
         if self.orphans.is_empty() {
             return;
@@ -205,7 +215,7 @@ impl Claims {
         self.open.remove(&number);
     }
 
-    /// Ends the claims whose time is over, or all.
+    /// Ends the claims that have timed out, or every claim if `all` is set.
     pub fn end_claims(&mut self, node: &mut Node, all: bool, turn: &mut Turn<'_>) {
         let over = self.open.iter().filter(|(_, claim)| all || turn.now.0.abs_diff(claim.began.0) >= PATIENCE_MS);
         over.map(|(number, _)| *number).collect::<Vec<_>>().into_iter().for_each(|number| self.end(node, number, turn));
@@ -216,7 +226,7 @@ fn drop_leases(node: &mut Node, leases: &[Dot], turn: &mut Turn<'_>) {
     if !leases.is_empty() {
         let writer = node.own_writer(turn);
         node.drop_entries(writer, leases, turn);
-        // Others may wait for these rights.
+        // Flush immediately, since other replicas may be waiting for these rights.
         node.flush(turn);
     }
 }

@@ -1,4 +1,5 @@
-//! Moving to a fresh instance, since an instance never gives back memory.
+//! Instance recycling: serializes a replica so that a fresh instance can continue it. This is the
+//! only way to free memory, since WebAssembly memory never shrinks.
 
 use super::Replica;
 use super::node::{Counts, Node};
@@ -17,11 +18,13 @@ use crate::structures::codec::{CodecError, Reader, Writer};
 use crate::time::{Timestamp, Turn};
 use crate::wire::writes::Writes;
 
-/// The approximate size of a piece, which takes memory while it is encoded or decoded.
+/// The approximate size of a serialized piece, which bounds the memory needed to encode or decode
+/// it.
 const PIECE_BYTES: usize = 1 << 20;
 
 impl Replica {
-    /// Packs all that another instance needs to continue this replica: a head, the members, and the state. `None`: not now.
+    /// Serializes the replica as a header, the member list and the state, for another instance to
+    /// continue. Returns `None` if the replica is not awake or has unfinished work.
     pub fn pack(&self, now: Timestamp) -> Option<Vec<Vec<u8>>> {
         let is_alone = self.node.overlay.is_none()
             && !self.anti_entropy.has_unread()
@@ -75,7 +78,8 @@ impl Replica {
         others.into_iter().for_each(|number| out.number(number));
         let mut counts = self.node.counts;
         counts.all().into_iter().for_each(|count| out.number(*count));
-        // Without them a replica that lacks something would take itself for quiet, and not ask.
+        // Include the divergent peers, or the new instance would consider itself up to date and
+        // never start the repair.
         let suspected = self.node.repair.suspected();
         out.number(suspected.len() as u64);
         for name in suspected {
@@ -87,7 +91,7 @@ impl Replica {
         out.into_bytes()
     }
 
-    /// Continues a packed replica.
+    /// Restores a replica from the pieces that `pack` returned.
     pub fn unpack(config: Config, pieces: &[Vec<u8>], turn: &mut Turn<'_>) -> Result<(Self, Effects), String> {
         let (mut replica, _) = Self::start(config, turn).map_err(|error| error.to_string())?;
         let (head, rest) = pieces.split_first().ok_or("the packed state is empty")?;
@@ -135,7 +139,8 @@ impl Replica {
         for chunk in state {
             self.node.join_writes(Writes::of_chunk(chunk)?, turn);
         }
-        // The other instance may have accepted ids that were made until now, by a clock that is ahead.
+        // Reject transfers of writer ids that the previous instance may already have accepted,
+        // allowing for clocks that are ahead.
         self.node.writer.spares.forgotten_until = turn.now.plus_ms(WRITER_MAX_MS);
         self.node.follow_ledger();
         self.node.repair = Repair::complete(Node::bounds(&self.node.config));
@@ -146,7 +151,7 @@ impl Replica {
             }
             self.node.repair.suspect(name, turn);
         }
-        // The other instance may have been in doubt.
+        // The previous instance may have had an inbox check pending.
         self.node.inbox_check.doubt();
         self.node.is_awake = true;
         self.anti_entropy = AntiEntropy::new(true);
@@ -154,7 +159,8 @@ impl Replica {
     }
 }
 
-/// A count that is missing below changes the length of the array.
+/// The number of counters. Deriving it from the struct size turns a counter missing from `all` into
+/// a compile error.
 const COUNTS: usize = size_of::<Counts>() / size_of::<u64>();
 
 impl Counts {

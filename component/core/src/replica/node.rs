@@ -1,5 +1,5 @@
-//! The part of a replica that every feature builds on: the store, the members, local writes and
-//! outgoing frames. It knows nothing of the features, which borrow it for the length of a call.
+//! The state that every feature of a replica builds on: the store, the members, local writes and
+//! outgoing frames. It does not depend on the features, which borrow it for the duration of a call.
 
 pub mod barrier;
 pub mod broadcast;
@@ -40,7 +40,7 @@ pub struct Node {
     pub awake_until: Timestamp,
     pub is_awake: bool,
     pub has_left: bool,
-    /// Whether the host keeps the cluster from folding.
+    /// Whether the host has disabled folding for the cluster.
     pub holds_folding: bool,
     pub store: Store,
     pub recent_roots: RecentRoots,
@@ -49,7 +49,7 @@ pub struct Node {
     pub loading: Loading,
     pub members: Members,
     pub clocks: Clocks,
-    /// The sessions of repair, which determine whether the store is complete.
+    /// The repair sessions, which also track whether bootstrap is complete.
     pub repair: Repair,
     pub writer: LocalWriter,
     pub outbox: Outbox,
@@ -63,7 +63,7 @@ pub struct Node {
     pub counts: Counts,
 }
 
-/// Stored state that has yet to be joined.
+/// Tracks saved state that still has to be joined into the store.
 #[derive(Default)]
 pub struct Loading {
     /// The state from before a freeze beyond the retention, kept until bootstrap completes.
@@ -72,7 +72,7 @@ pub struct Loading {
     pub announce_at: Option<Timestamp>,
 }
 
-/// What `/v1/status` counts.
+/// The counters that `/v1/status` reports.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
     pub dropped: DroppedView,
@@ -137,7 +137,8 @@ impl Node {
     /// the writes that the broker had not confirmed.
     pub fn reincarnate(&mut self, turn: &mut Turn<'_>) -> Vec<Written> {
         self.incarnation = turn.now.0.max(self.incarnation + 1);
-        // Not `Store::default()`, whose first changes no checkpoint would include.
+        // Use `Store::new()`: the first changes to a `Store::default()` would be missing from
+        // checkpoints.
         let asleep = std::mem::replace(&mut self.store, Store::new());
         if !asleep.is_empty() {
             self.loading.asleep = Some(asleep);
@@ -162,17 +163,18 @@ impl Node {
         self.outbox.start_anew()
     }
 
-    /// Whether bootstrap has completed and no repair is half applied.
+    /// Returns whether bootstrap has completed and no repair is half applied.
     pub fn is_whole(&self) -> bool {
         self.repair.is_complete() && !self.repair.is_partial()
     }
 
-    /// Whether the state is fit to decide by: it is awake, and neither a repair nor stored state is half joined.
+    /// Returns whether decisions may be based on the local state: the replica is awake, and no
+    /// repair or checkpoint is half applied.
     pub fn can_decide(&self) -> bool {
         self.is_awake && self.is_whole() && !self.is_loading()
     }
 
-    /// Whether stored state is still to be joined.
+    /// Returns whether a checkpoint or the state from before a long freeze still has to be joined.
     pub fn is_loading(&self) -> bool {
         self.loading.announce_at.is_some() || self.loading.asleep.is_some()
     }
@@ -181,7 +183,8 @@ impl Node {
         Pace::of(&self.config)
     }
 
-    /// Applies changes of the ledger, unless a repair may still bring the replacements for what that removes.
+    /// Applies new fold entries to the store. Waits while a repair is partial, since it may still
+    /// bring replacements for the entries that folding removes.
     pub fn follow_ledger(&mut self) {
         if !self.repair.is_partial() && self.store.apply_ledger() {
             self.recent_roots.note(self.store.root());
@@ -189,17 +192,18 @@ impl Node {
         }
     }
 
-    /// Until when corrections wait.
+    /// Returns the time until which corrections must wait after a long outage.
     pub fn caught_up_at(&self) -> Option<Timestamp> {
         self.outage.caught_up_at(self.pace())
     }
 
-    /// Whether its writer was folded before this dot had arrived. `None`: that is not known any more.
+    /// Returns whether the dot's writer was folded before the dot arrived, or `None` if that is no
+    /// longer known.
     pub fn was_folded_without(&self, dot: Dot) -> Option<bool> {
         self.store.ledger().tails.of(dot.writer).map(|last| last < dot.seq.0)
     }
 
-    /// The most bytes of a frame without its header.
+    /// Returns the maximum size of a frame in bytes, excluding its header.
     pub fn frame_max_bytes(&self) -> usize {
         (self.config.frame_bytes + FRAME_SLACK_BYTES) as usize
     }

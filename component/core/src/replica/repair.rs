@@ -1,7 +1,7 @@
 //! Repair (anti-entropy): connects the sessions of [`crate::repair`] to the store and the broker.
 //!
-//! `compare` finds peers whose state digest differs. This module sends and serves the requests that
-//! follow, and `near` has the fast path for states that are nearly equal.
+//! `compare` finds peers whose state digest differs. This module sends and serves the resulting
+//! requests, and `fast_path` handles states that are nearly equal.
 
 pub mod compare;
 mod near;
@@ -23,12 +23,13 @@ use crate::wire::frame::{ASK_AHEAD_MS, Answer, Ask, Body, Want};
 use crate::wire::tally::Tally;
 use crate::wire::writes::Writes;
 
-/// How long the broker keeps a response: no session waits longer.
+/// The broker TTL of a repair response. No session waits longer than this.
 const ANSWER_MS: u32 = 16_000;
 
 const MAX_LIST_REQUESTS: u8 = 3;
 
-/// The most counts kept for unknown writers. Repair brings the others.
+/// The maximum number of buffered counter totals from unknown writers. Repair fetches any further
+/// ones.
 const UNREAD_MAX: usize = 65_536;
 
 pub struct AntiEntropy {
@@ -64,8 +65,8 @@ impl AntiEntropy {
                 overlay.skip(turn.now);
             }
             if node.is_awake && node.overlay.is_none() {
-                // No other replica had the previous root, so each would start a repair to find the difference. With a
-                // combiner only that one receives roots.
+                // No peer had our previous digest, so each would start a repair unless we announce
+                // the new one. With a combiner, only the combiner receives it.
                 node.broadcast.beat_at = Some(turn.now.plus_ms(CLOSING_BEAT_MS));
             }
         }
@@ -80,7 +81,8 @@ impl AntiEntropy {
     pub fn take_ask(&mut self, node: &mut Node, from: Sender<'_>, ask: &Ask, turn: &mut Turn<'_>) {
         let (_, formats) = Formats::of_host(&from.record.host);
         let ahead_ms = ask.clock_ahead_ms(turn.now, formats);
-        // While the broker blocks publishers a request waits, and its sender's clock seems to be behind.
+        // While the broker blocks publishers, a request is delayed and its sender's clock seems to
+        // be behind.
         let behind_ms = ahead_ms.map_or(0, |ahead_ms| ahead_ms.min(0).unsigned_abs());
         let is_fresh = node.members.is_heard_steadily(from.name(), behind_ms, turn.now);
         if !node.hear(from, Root::Passing, turn) {
@@ -91,8 +93,8 @@ impl AntiEntropy {
         }
         node.counts.asks_answered += 1;
         node.offer_writer(from, turn);
-        // The answer may bring writes that replace entries of this replica which it has not told yet. A frame made
-        // after that would tell that those are gone, and not what took their place.
+        // Flush local writes first. Repair may bring writes that replace our unsent entries, and a
+        // frame built after that would carry their removal without the replacements.
         node.flush(turn);
         match ask.want {
             Want::All { members: true, .. } => node.send_members(from.name(), &News::OfAll, turn),
@@ -115,7 +117,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Joins a piece of a response.
+    /// Joins one piece of a repair response.
     pub fn take_answer(
         &mut self,
         node: &mut Node,
@@ -124,7 +126,8 @@ impl AntiEntropy {
         mut writes: Writes<'_>,
         turn: &mut Turn<'_>,
     ) {
-        // Whoever answers is awake. If that seems to be over, its clock is behind this one, by so much at least.
+        // A responding peer is awake. If its awake period seems over, its clock is behind ours by
+        // at least the difference.
         let over_ms = turn.now.since_ms(from.record.awake_until);
         if over_ms > node.config.skew_ms && node.members.is_heard_steadily(from.name(), over_ms, turn.now) {
             node.note_clock(from.name(), -i64::try_from(over_ms).unwrap_or(i64::MAX), turn.now);
@@ -142,7 +145,8 @@ impl AntiEntropy {
         self.end_piece(node, from, answer, changed, removals, turn);
     }
 
-    /// Applies the removals in a piece of a response, after its entries were joined. `changed`: whether these changed the state.
+    /// Finishes a response piece whose entries have been joined: applies the released removals and
+    /// updates the session. `changed` is true if the entries changed the state.
     pub fn end_piece(
         &mut self,
         node: &mut Node,
@@ -174,19 +178,22 @@ impl AntiEntropy {
         }
     }
 
-    /// Joins a tally of a combiner. If some writer is unknown here, the tally is kept until repair has brought that writer.
+    /// Joins a packed counter delta from the combiner. If it has an unknown writer, it is buffered
+    /// until repair has fetched that writer.
     pub fn join_tally(&mut self, node: &mut Node, tally: Tally) {
         if node.store.join_tally(&tally).is_some() {
             return node.recent_roots.note(node.store.root());
         }
-        // It may have the decrement of a lease that is gone.
+        // The unapplied delta may hold the decrement of a counter lease that has already been
+        // released.
         node.inbox_check.doubt();
         if tally.entry_count() + self.unread.iter().map(Tally::entry_count).sum::<usize>() <= UNREAD_MAX {
             self.unread.push(tally);
         }
     }
 
-    /// After a repair, joins the tallies that were kept, if possible now.
+    /// Retries the buffered packed counter deltas after a repair, and drops those that still cannot
+    /// be resolved.
     fn read_again(&mut self, node: &mut Node) {
         for tally in std::mem::take(&mut self.unread) {
             node.store.join_tally(&tally);
@@ -195,7 +202,7 @@ impl AntiEntropy {
     }
 }
 
-/// Sends the requests that are due.
+/// Sends the repair requests that are due, and marks peers that timed out as unresponsive.
 pub fn tick(node: &mut Node, turn: &mut Turn<'_>) {
     if node.repair.due().is_some_and(|at| at <= turn.now) {
         ask(node, turn);
@@ -221,14 +228,15 @@ fn ask(node: &mut Node, turn: &mut Turn<'_>) {
         node.repair.asked(frame, turn.now);
     }
     if node.repair.take_wants_telling() {
-        // The present combiner sends its root, and replicas that differ send requests again.
+        // The heartbeat prompts the combiner to broadcast its digest, and replicas that differ then
+        // send requests again.
         node.members.forget_roots();
         node.announce(Body::Beat, turn);
     }
 }
 
-/// Asks a peer for its list of members if that is missing. The list precedes only the response
-/// to a full fetch, which a replica with stored state does not need, and it can be lost.
+/// Requests a peer's member list if none has arrived. The list is otherwise sent only with a full
+/// fetch, which a replica with a checkpoint skips, and it can be lost.
 fn request_member_list(node: &mut Node, peer: &str, turn: &Turn<'_>) {
     if !node.lacks_member_list(turn.now) || node.members.list_requests >= MAX_LIST_REQUESTS {
         return;
@@ -240,7 +248,7 @@ fn request_member_list(node: &mut Node, peer: &str, turn: &Turn<'_>) {
     node.send(Route::One(peer.to_owned()), Body::Ask(ask), Some(ANSWER_MS), turn);
 }
 
-/// The response for an equal root: nothing is missing.
+/// Returns the empty response for a requester whose digest equals ours.
 fn serve_equal(ask: &Ask) -> Served {
     Served { answers: vec![Answer::of_all(ask.session)], only: Some(DotSet::default()), knows_more: false }
 }

@@ -1,4 +1,4 @@
-//! Requests of the HTTP API.
+//! Executes parsed HTTP requests against the replica: reads, writes and status.
 
 use std::rc::Rc;
 
@@ -39,7 +39,8 @@ impl Replica {
         answered
     }
 
-    /// `claim`: the number of the claim for rights that the request has, or gets.
+    /// Executes a request. `claim` holds the number of the request's counter lease claim, and is
+    /// set if the request starts one.
     fn answer_with(
         &mut self,
         call: Call,
@@ -66,10 +67,11 @@ impl Replica {
             Kind::Read { name, data_type, look } => {
                 let answer = self.read(&name, data_type, &look, turn.now)?.tagged();
                 match look.part {
-                    // It would cover writes to earlier pages that the client has not seen.
+                    // Omit the session token, which would cover writes to earlier pages that the
+                    // client has not seen.
                     Part::All if matches!(look.extent, Extent::PageFrom(_)) => answer,
                     Part::All => self.with_context(answer, (call.context, call.after), [(&*name, data_type)], turn.now),
-                    // A token cannot tell a part of a map from the rest.
+                    // Omit the session token, which cannot describe only a part of a map.
                     Part::Fields(_) | Part::Top(_) => answer,
                 }
             }
@@ -130,7 +132,8 @@ impl Replica {
         Ok(Answer::read(&self.node.store, name, data_type, look)?.with_locked(locked))
     }
 
-    /// Adds the `dayfly-context` of a read to its answer, unless some member would not understand it.
+    /// Adds the `dayfly-context` header to a read response, unless some member's version cannot
+    /// parse it.
     fn with_context<'k>(
         &self,
         mut answer: Answer,
@@ -155,7 +158,8 @@ impl Replica {
         (observed, once, claim): (Option<Rc<Observed>>, Option<Once>, &mut Option<u64>),
         turn: &mut Turn<'_>,
     ) -> Result<(Answer, Option<FrameId>), Refusal> {
-        // Looked up before any check, since a retry succeeds even where the write would now fail.
+        // Look up the idempotency key before any check, since a retry succeeds even if the write
+        // would now fail.
         let maybe_used = once.as_ref().filter(|once| !once.is_newest(&self.node.store));
         let earlier = maybe_used.and_then(|once| once.first(&self.node.store));
         if earlier.is_none() && (self.node.outbox.is_busy() || self.node.log.is_full()) {
@@ -163,7 +167,7 @@ impl Replica {
         }
         let writer = self.node.own_writer(turn);
         let dependencies = tokens::abridge(&self.node, &mut context, turn.now);
-        // Refused before anything is applied.
+        // Reject a full session token now, before anything is applied.
         let can_abridge_later = || !self.node.repair.is_complete() && self.node.is_folding_understood(turn.now);
         context.check_room(writer).map_err(|full| if can_abridge_later() { Refusal::NotYet } else { full })?;
         let first = operations.first().map(|(name, data_type, _)| (name.clone(), *data_type));
@@ -195,7 +199,8 @@ impl Replica {
             tokens::add_dependencies(&mut self.node, writer, &dependencies, turn);
             after = after.or(self.node.outbox.last_with_writes());
         }
-        // What had nothing to change relies on what was written before, which the broker may not have yet.
+        // A no-op write depends on earlier writes, so its response waits until the broker has
+        // confirmed those.
         let after = after.or_else(|| self.node.last_unconfirmed(turn));
         let (name, data_type) = first.expect("a parsed write has an operation");
         let mut answer = match kind {
@@ -210,7 +215,7 @@ impl Replica {
         Ok((answer, after))
     }
 
-    /// Applies a write of a client that is not a retry, as far as this replica knows.
+    /// Validates and applies a client write that is not a known retry.
     fn check_and_apply(
         &mut self,
         mut operations: Vec<(String, DataType, Operation)>,
@@ -234,22 +239,24 @@ impl Replica {
         self.node.apply(operations, observed, once, is_batch, turn)
     }
 
-    /// Makes writes of an earlier incarnation again that no replica has seen.
+    /// Reapplies the unconfirmed writes of an earlier incarnation that no replica has received.
     pub(super) fn redo(&mut self, turn: &mut Turn<'_>) {
         for written in std::mem::take(&mut self.to_redo) {
             let is_repeated = written.once.as_ref().is_some_and(|once| once.first(&self.node.store).is_some());
             let is_lost = self.node.store.is_retired(written.first.writer)
                 && self.node.was_folded_without(written.first) == Some(true);
-            // A trigger whose run is lost fires again, unless another replica has done it meanwhile.
+            // A trigger run is not reapplied: the trigger fires again unless another replica has
+            // run it meanwhile.
             let is_run = matches!(written.operations.last(), Some((.., Operation::Record(Catalog::Runs, _))));
             if is_run || is_repeated || (self.node.store.has_seen_all(&written.dots) && !is_lost) {
-                // Its client has sent it again meanwhile, or it was published after all.
+                // The client has already retried the write, or it was published after all.
                 continue;
             }
             if written.observed.is_some() {
                 folding::expect_sums(&mut self.node, turn.now);
             }
-            // There is no client any more to report a refusal to (a counter at its bound, a full store), so it is counted.
+            // No client is waiting for an error such as an overflow or a full store, so failures
+            // are only counted.
             match self.node.apply(written.operations, written.observed, written.once, false, turn) {
                 Ok(_) => self.node.counts.redone += 1,
                 Err(_) => self.node.counts.redo_refused += 1,
@@ -331,7 +338,8 @@ impl Replica {
         }
     }
 
-    /// Refuses a definition that cannot work here, as far as the request alone did not tell.
+    /// Validates a view or trigger definition against the local state, which request parsing cannot
+    /// do.
     fn check_definition(&self, within: Catalog, name: &str, text: &str) -> Result<(), Refusal> {
         let (most, what) = if within == Catalog::Views { (VIEWS_MAX, "views") } else { (TRIGGERS_MAX, "triggers") };
         if catalog::read(&self.node.store, within, name).is_none()

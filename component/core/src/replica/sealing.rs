@@ -1,4 +1,7 @@
-//! Sealing what leaves a replica, and opening what comes in. A replica that lacks a key must not take the database for empty.
+//! Encrypts outgoing frames and checkpoints, and decrypts incoming ones.
+//!
+//! A replica that lacks a key must not conclude that the database is empty, so decryption failures
+//! are tracked.
 
 use std::borrow::Cow;
 
@@ -9,26 +12,28 @@ use crate::effect::{Frame, Route};
 use crate::time::{Timestamp, Turn};
 use crate::wire::frame::Body;
 
-/// How often a replica shows itself to newcomers that it cannot understand.
+/// The minimum interval between heartbeats sent in reply to requests that cannot be decrypted.
 const REPLY_EVERY_MS: u64 = 250;
-/// For how long after such a frame a newcomer does not found a database: longer than the pauses between its requests.
+/// How long after an undecryptable frame a bootstrapping replica refrains from founding a database.
+/// This exceeds the interval between its requests.
 const LOCKED_OUT_MS: u64 = 30_000;
-/// Stands for the unknown sender of such a frame. No replica can have this name.
+/// The placeholder name for the sender of an undecryptable frame. It is not a valid replica name.
 const UNKNOWN_SENDER: &str = "?";
 
-/// How the cluster keys fit the stored state and the log.
+/// Whether the cluster keys can decrypt the checkpoint and the broker log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum KeyState {
-    /// All that was read has the first key.
+    /// All data read so far was encrypted with the primary (first) key.
     #[default]
     Current,
-    /// Some stored state has another one, and should be stored again.
+    /// Some stored data does not use the primary key, and should be saved again.
     Outdated,
-    /// A key is missing; the text says for what. The host must end the replica without storing anything.
+    /// A key is missing, as the message explains. The host must stop the replica without saving
+    /// anything.
     Missing(String),
 }
 
-/// The keys of a replica, and what they did not open.
+/// A replica's cluster keys, and its record of decryption failures.
 #[derive(Default)]
 pub struct Sealing {
     keys: ClusterKeys,
@@ -38,13 +43,14 @@ pub struct Sealing {
     locked_out_until: Timestamp,
 }
 
-/// Whether the messages of the log that can be opened contain the database. Those of a retired key stay in the log until the broker
-/// drops them, so they are no fault if a snapshot follows them.
+/// Whether the decryptable messages in the broker log contain the whole database. Messages under a
+/// retired key remain until the broker trims them, and are harmless if a snapshot follows.
 #[derive(Clone, Copy, Default)]
 enum LogCoverage {
     #[default]
     Unread,
-    /// The beginning cannot be opened. With it, the latest snapshot that a complete replica knew of right after that.
+    /// The start of the log cannot be decrypted. Holds the cause, and the latest snapshot known to
+    /// the first complete sender after that point.
     Lacking(Unopened, Option<u64>),
     Covered,
 }
@@ -70,32 +76,34 @@ impl Sealing {
         })
     }
 
-    /// Opens a message of a queue.
+    /// Decrypts a message from a broker queue, or returns `None` if that fails.
     pub fn unseal_received<'b>(&mut self, node: &mut Node, body: &'b [u8], turn: &Turn<'_>) -> Option<Cow<'b, [u8]>> {
         let unopened = match self.unseal(node, body, &[Place::Everyone, Place::Inbox, Place::Anyone, Place::Combiner]) {
             Ok(opened) => return Some(opened.bytes),
             Err(unopened) => unopened,
         };
-        // It may take room in the log all the same.
+        // The message may take up space in the broker log even though it cannot be decrypted.
         node.log.grow(body.len());
         let may_be_request = matches!(unopened, Unopened::Unsealed | Unopened::OtherKey(Place::Anyone));
         if !node.repair.is_complete() && unopened != Unopened::Forged {
             self.locked_out_until = turn.now.plus_ms(LOCKED_OUT_MS);
             node.repair.hear_loading(UNKNOWN_SENDER, true, self.locked_out_until);
         } else if may_be_request && self.reply_at <= turn.now {
-            // The newcomer cannot open this either, and so learns that it is not alone.
+            // The bootstrapping sender cannot decrypt this heartbeat either, which shows it that
+            // the cluster is not empty.
             self.reply_at = turn.now.plus_ms(REPLY_EVERY_MS);
             node.send(Route::Everyone, Body::Beat, None, turn);
         }
         None
     }
 
-    /// Whether this is a newcomer that understands none of the others. They would never get its writes.
+    /// Returns whether this replica is bootstrapping and cannot decrypt any peer's frames. Peers
+    /// would never receive its writes.
     pub fn is_locked_out(&self, node: &Node, now: Timestamp) -> bool {
         now < self.locked_out_until && !node.repair.is_complete() && node.repair.received_bytes == 0
     }
 
-    /// Opens what the host has stored: a part, or a frame of writes.
+    /// Decrypts a checkpoint part or frame that the host has stored, and updates the key state.
     pub fn unseal_stored<'b>(&mut self, node: &mut Node, bytes: &'b [u8], places: &[Place]) -> Option<Cow<'b, [u8]>> {
         let opened = self.unseal(node, bytes, places);
         match &opened {
@@ -108,7 +116,7 @@ impl Sealing {
         opened.ok().map(|opened| opened.bytes)
     }
 
-    /// Opens a message of the log, or a frame that the host has stored.
+    /// Decrypts a message from the broker log, or a frame that the host has stored.
     pub fn unseal_replayed<'b>(&mut self, node: &mut Node, body: &'b [u8]) -> Option<Cow<'b, [u8]>> {
         let places = [Place::Everyone, Place::Combiner, Place::Log];
         if !node.is_awake {
@@ -122,10 +130,11 @@ impl Sealing {
         opened.ok().map(|opened| opened.bytes)
     }
 
-    /// Notes the latest snapshot that the sender of a replayed frame knew of.
+    /// Records the latest snapshot known to the sender of a replayed frame.
     pub fn note_replayed(&mut self, node: &Node, snapshot: u64, is_sender_complete: bool) {
         self.log = match self.log {
-            // A newcomer knows of no snapshot yet, and what the host has stored is not the log.
+            // A bootstrapping sender knows no snapshot yet, and frames replayed before waking come
+            // from the host's storage, not the log.
             unchanged if !is_sender_complete || !node.is_awake => unchanged,
             LogCoverage::Lacking(why, None) => LogCoverage::Lacking(why, Some(snapshot)),
             lacking @ LogCoverage::Lacking(_, Some(first)) if snapshot <= first => lacking,
@@ -133,7 +142,8 @@ impl Sealing {
         };
     }
 
-    /// At the end of the log: whether this replica has the database, from there or from before.
+    /// Returns whether this replica has the whole database at the end of a replay, either from the
+    /// log or from before.
     pub fn has_opened_log(&mut self, node: &Node) -> bool {
         match std::mem::take(&mut self.log) {
             LogCoverage::Lacking(why, _) if !node.repair.is_complete() => {
@@ -165,7 +175,8 @@ fn missing(what: &str, why: Unopened) -> KeyState {
     })
 }
 
-/// From the host each time: state in the instance would be the same in its clones.
+/// Draws a nonce from the host's RNG. A generator inside the instance would repeat its output in
+/// cloned instances.
 fn nonce(turn: &mut Turn<'_>) -> [u8; NONCE_BYTES] {
     let mut nonce = [0; NONCE_BYTES];
     nonce.as_chunks_mut().0.fill_with(|| (turn.chance)().to_le_bytes());

@@ -1,5 +1,5 @@
-//! Stored state: pieces for the host to store, pieces that it loads again, and the state that a replica itself kept
-//! over a long freeze.
+//! Saves and loads checkpoints, replays the broker log, and restores the state that a replica kept
+//! through a long freeze.
 
 use dayfly_crypto::Place;
 
@@ -14,11 +14,12 @@ use crate::time::Turn;
 use crate::wire::frame::{Body, Combined};
 use crate::wire::writes::Writes;
 
-/// Shorter loading is not announced. Well below the time that a newcomer waits.
+/// Loading is announced only if it takes longer than this, which is well below the bootstrap
+/// timeout.
 const LOADING_QUIET_MS: u64 = 200;
 
 impl Replica {
-    /// The pieces that changed since a version, not yet sealed.
+    /// Returns the unencrypted checkpoint parts that changed since version `since`.
     pub fn save(&mut self, since: u64) -> Saved {
         let mut parts = Vec::new();
         for (block, range) in self.node.store.changed_since(since) {
@@ -27,12 +28,13 @@ impl Replica {
                 parts.push(Part { key, chunk: piece.chunk.encode() });
             }
         }
-        // Versions are limited, and a host may call this for every read.
+        // Keep the version if nothing changed. Version numbers are finite, and a host may call this
+        // on every read.
         let is_current = parts.is_empty() && since != 0 && since != u64::MAX;
         Saved { version: if is_current { since } else { self.node.store.end_save_version() }, parts }
     }
 
-    /// Joins a stored piece.
+    /// Decrypts a checkpoint part and joins it into the store.
     pub fn load(&mut self, chunk: &[u8], turn: &mut Turn<'_>) -> Result<Effects, CodecError> {
         self.begin(turn);
         let chunk = self
@@ -47,7 +49,7 @@ impl Replica {
         Ok(self.effects(turn))
     }
 
-    /// Joins messages of the log.
+    /// Joins messages from the broker log. `end` is true if they are the last ones.
     pub fn replay(&mut self, bodies: &[Vec<u8>], end: bool, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
         let before = self.node.store.root();
@@ -62,20 +64,22 @@ impl Replica {
                     self.log_check.note(&chunk);
                     self.node.join(&chunk, None, turn);
                 }
-                // Shares are not logged, but a host may have stored some beside its checkpoint.
+                // Shares never appear in the log, but a host may have stored some with its
+                // checkpoint.
                 Body::Delta(_) | Body::Share(_) | Body::Lease(_) => self.node.join_writes(writes, turn),
                 Body::Combined(Combined { members: _, tally, chunk: _ }) => {
                     self.node.join_writes(writes, turn);
                     self.anti_entropy.join_tally(&mut self.node, tally);
                 }
-                // Outdated leases, and frames that are not logged.
+                // Skip stale heartbeats and the kinds of frame that are never logged.
                 Body::Beat | Body::Wake | Body::Ask(_) | Body::Answer(_) | Body::Members(_) | Body::SnapshotDue => {}
                 Body::Link(_) | Body::Near(_) | Body::Probe(_) | Body::Handover(_) | Body::Fire(..) => {}
             }
         }
         self.note_joined_piece(before);
         if end && self.sealing.has_opened_log(&self.node) {
-            // It may be awake already, and not be woken again for long.
+            // Loading has ended. Clear the flag here, since an awake replica may not get another
+            // `wake` for a long time.
             self.node.loading.announce_at = None;
             self.node.repair.end_replay();
             self.node.log.end_replay();
@@ -89,16 +93,19 @@ impl Replica {
         self.effects(turn)
     }
 
-    /// One piece of a checkpoint or the log can bring a value whose deletion or deadline is in
-    /// another, and a log can end in an unfinished snapshot. A replica that is asleep or
-    /// bootstrapping decides nothing between two pieces anyway.
+    /// Requires an inbox check if a loaded piece changed the state of a running replica.
+    ///
+    /// One piece of a checkpoint or the log can hold a value whose deletion or deadline is in
+    /// another, and a log can end in an unfinished snapshot. A dormant or bootstrapping replica
+    /// makes no decisions between two pieces anyway.
     fn note_joined_piece(&mut self, root_before: Digest) {
         if self.node.is_awake && self.node.repair.is_complete() && self.node.store.root() != root_before {
             self.node.inbox_check.require();
         }
     }
 
-    /// The log may lack what this replica has.
+    /// Starts a check that the broker log contains this replica's state, for example after the
+    /// broker lost data.
     pub fn doubt_log(&mut self, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
         if self.node.config.log_bytes > 0 {
@@ -108,7 +115,8 @@ impl Replica {
         self.effects(turn)
     }
 
-    /// Announces from time to time that stored state is being loaded, or a newcomer could take the database for new meanwhile.
+    /// Periodically announces that this replica is loading, so that a bootstrapping peer does not
+    /// conclude that the database is new.
     fn tell_loading(&mut self, turn: &Turn<'_>) {
         if self.node.repair.is_complete() || self.node.overlay.is_some() {
             return;
@@ -118,14 +126,16 @@ impl Replica {
             return;
         }
         self.node.loading.announce_at = Some(turn.now.plus_ms(LOADING_TOLD_MS));
-        // A lease for as long as the announcement counts. An awake replica has a longer one already.
+        // Appear awake for as long as the announcement is valid. A replica that is really awake
+        // already has a later deadline.
         self.node.awake_until = self.node.awake_until.max(turn.now.plus_ms(LOADING_MS));
-        // Not through the combiner, which would only forward the record.
+        // Broadcast directly, since the combiner would forward only the member record.
         self.node.send(Route::Everyone, Body::Wake, None, turn);
     }
 
-    /// Called when this replica is complete again. If no other replica had the database, or only one that was begun meanwhile, the state
-    /// from before the long freeze is the database, or a part of it.
+    /// Restores the state from before a long freeze once bootstrap has completed. The state is
+    /// joined only if no peer had the database, or if the peers' database was founded during the
+    /// freeze.
     pub(super) fn recall_asleep(&mut self) {
         let Some(asleep) = self.node.loading.asleep.take() else { return };
         if self.node.repair.found_nobody() || asleep.context().all(|(writer, _)| self.node.store.seen(writer).is_none())
@@ -137,7 +147,8 @@ impl Replica {
         }
     }
 
-    /// Checks a log that is in doubt, and requests a snapshot from the combiner if one is due. As combiner, writes the next pieces of one.
+    /// Runs the due work for the broker log: starts a log check, requests a snapshot, and as
+    /// combiner writes the next snapshot pieces.
     pub(super) fn tend_log(&mut self, turn: &mut Turn<'_>) {
         if self.is_due(Deadline::LogCheck, turn.now) {
             self.log_check.begin_replay(&self.node.store);
@@ -146,7 +157,8 @@ impl Replica {
             self.node.send(Route::Combiner, Body::SnapshotDue, None, turn);
         }
         if self.is_due(Deadline::Snapshot, turn.now) {
-            // As before a response: no own write may arrive by other ways before its frame.
+            // Flush first, as before a repair response: a local write must not reach peers by
+            // another path before its own frame.
             self.node.flush(turn);
         }
         let fill_bytes = self.node.config.frame_bytes as usize;

@@ -1,8 +1,9 @@
-//! Whether the writes of a token are here, and keeping tokens short.
+//! Checks that the writes in a session token have arrived, and keeps session tokens short.
 //!
-//! A replica that answers a write *abridges* a long token: it moves the writers that it has seen into the store, as dependencies, and
-//! marks the token. Whoever has that write has the dependencies too, and waits for them before it answers a marked token. There is one
-//! for each writer, whatever the number of clients.
+//! When a replica responds to a write, it *abridges* a long token: it moves the writers that it has
+//! seen into the store as dependency entries, and marks the token. Any replica that has the write
+//! also has the dependencies, and waits for them before it serves a marked token. There is one
+//! dependency per writer, regardless of the number of clients.
 
 use super::node::Node;
 use crate::api::{TOKEN_MAX_WRITERS, Token};
@@ -15,15 +16,17 @@ use crate::values::cell::DataType;
 use crate::values::payload::dependency;
 use crate::values::payload::expiry::Expiry;
 
-/// The mark of an abridged token.
+/// The reserved writer id that marks a session token as abridged.
 const ABRIDGED: WriterId = WriterId(0);
 
-/// The other half is room for writes at newcomers, which have seen nothing yet.
+/// Tokens with more writers are abridged. The other half of the capacity is left for writes on
+/// bootstrapping replicas, which cannot abridge yet.
 const ABRIDGE_ABOVE: usize = TOKEN_MAX_WRITERS / 2;
 
-/// Whether the writes in a token were received, with all earlier ones of the same writers.
+/// Returns whether the writes in a session token have arrived, along with all earlier writes of the
+/// same writers.
 pub fn has_all_of(node: &mut Node, mut token: impl Iterator<Item = (WriterId, Seq)>, now: Timestamp) -> bool {
-    // During a repair a write may be here before its removals.
+    // During a repair, a write's dot may arrive before its removals.
     if node.repair.is_partial() {
         return false;
     }
@@ -33,13 +36,15 @@ pub fn has_all_of(node: &mut Node, mut token: impl Iterator<Item = (WriterId, Se
     })
 }
 
-/// Whether nothing more of a writer will come: it is retired, or its last frames have expired with the retention.
+/// Returns whether no more writes can arrive from a writer, because it is retired or its last
+/// frames have expired.
 fn is_past(node: &Node, writer: WriterId, now: Timestamp) -> bool {
     let span_ms = WRITER_MAX_MS + node.config.retention_ms + node.config.skew_ms;
     node.store.is_retired(writer) || writer.era().end().plus_ms(span_ms) < now
 }
 
-/// Shortens a long token. Gives the dots for [`Self::add_dependencies`], after which the token needs the last own dot.
+/// Abridges a long session token and returns the dots to pass to `add_dependencies`. The caller
+/// must then add the latest local dot to the token.
 pub fn abridge(node: &Node, token: &mut Token, now: Timestamp) -> Vec<Dot> {
     let mut moved = Vec::new();
     if token.iter().count() <= ABRIDGE_ABOVE || !node.is_folding_understood(now) {
@@ -60,7 +65,8 @@ pub fn abridge(node: &Node, token: &mut Token, now: Timestamp) -> Vec<Dot> {
 }
 
 pub fn add_dependencies(node: &mut Node, writer: WriterId, dots: &[Dot], turn: &mut Turn<'_>) {
-    // Many end at the same time, so that roots do not keep changing while nobody writes.
+    // Round the deadline up so that dependencies expire together. Otherwise digests would keep
+    // changing in an idle cluster.
     let Pace { wait_ms, age_ms, .. } = node.pace();
     let (cell, at) = (dependency::cell(), Timestamp(turn.now.plus_ms(wait_ms).0.next_multiple_of(age_ms)));
     let ends = Expiry { stamp: Stamp::at(turn.now), at, is_lifted: false };

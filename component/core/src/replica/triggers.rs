@@ -1,4 +1,5 @@
-//! Handing triggers that are due to one replica, and acting as that replica. `docs/guides/triggers.md` tells why that happens once.
+//! Assigns due triggers to one replica through the broker, and runs the triggers assigned to this
+//! replica. `docs/guides/triggers.md` explains why a trigger fires only once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -30,42 +31,45 @@ use crate::views::query::Query;
 use crate::wire::formats::Formats;
 use crate::wire::frame::Body;
 
-/// A replica that cannot act within this time drops the request. Others ask again.
+/// How long an assigned trigger may wait before it is dropped. Other replicas then request it
+/// again.
 const HANDED_MS: u64 = 10_000;
-/// A call is forgotten whose host has not reported for so long.
+/// How long to wait for the host to report the outcome of a webhook call.
 const CALL_MS: u64 = 12_000;
-/// The most calls under way to one path of a host, to one host, and in all. A receiver that hangs
+/// Limits on concurrent webhook calls per URL path, per host and in total. An endpoint that hangs
 /// therefore delays only the calls to itself.
 const PATH_CALLS_MAX: usize = 16;
 const HOST_CALLS_MAX: usize = 48;
 const CALLS_MAX: usize = 192;
-/// The most triggers that one call of the component acts on, so that clients are served in between.
+/// The maximum number of trigger attempts per component call, so that clients are served in
+/// between.
 pub const ATTEMPTS_MAX: usize = 64;
 const ERROR_MAX_CHARS: usize = 300;
-/// How much later a replica may ask for each awake peer, so that in a large cluster most hear of the run first.
+/// The maximum random delay of a trigger request per awake peer. In a large cluster, most replicas
+/// then see the run before they request it.
 const DELAY_MS: u64 = 10;
 const DELAY_PEERS_MAX: usize = 500;
 
 #[derive(Default)]
 pub struct TriggerRunner {
-    /// Which triggers wait, and which are due.
+    /// Tracks which triggers are waiting for their threshold and which are due.
     conditions: Triggers,
     hosts: Hosts,
-    /// The triggers that the broker has handed to this replica, by name and id.
+    /// The triggers that the broker has assigned to this replica, by name and id.
     handed: BTreeMap<(Rc<str>, u64), Handed>,
     calls: BTreeMap<u64, OpenCall>,
-    /// Those that the host has not taken.
+    /// The webhook calls that the host has not fetched yet.
     to_begin: Vec<Call>,
 }
 
 struct Handed {
     mark: Mark,
     at: Timestamp,
-    /// Where it calls, once an attempt has found too many calls under way.
+    /// The webhook destination, set once an attempt found it at its concurrency limit.
     waits_for: Option<Receiver>,
 }
 
-/// Hashes of where a call goes.
+/// The hashes of a webhook URL's origin and path, used to enforce concurrency limits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Receiver {
     host: u64,
@@ -80,7 +84,7 @@ impl Receiver {
 
 struct OpenCall {
     name: Rc<str>,
-    /// That of the definition, whatever redirects follow.
+    /// The destination in the trigger's definition. Redirects do not change it.
     receiver: Receiver,
     run: Run,
     post: Post,
@@ -88,12 +92,12 @@ struct OpenCall {
     began: Timestamp,
 }
 
-/// How long this replica waits before it asks for an attempt.
+/// Returns the random delay before this replica requests a trigger attempt.
 fn delay_ms(members: &Members, own: &str, turn: &mut Turn<'_>) -> u64 {
     (turn.chance)() % (1 + DELAY_MS * members.awake_peers(own, turn.now).take(DELAY_PEERS_MAX).count() as u64)
 }
 
-/// A trigger's id as clients see it.
+/// Formats a trigger id as clients see it.
 fn id_text(id: u64) -> String {
     format!("{id:016x}")
 }
@@ -107,7 +111,7 @@ impl TriggerRunner {
         self.handed.is_empty() && self.calls.is_empty()
     }
 
-    /// When to request, begin or give up an attempt.
+    /// Returns when to next request, start or time out a trigger attempt.
     pub fn due(&self, node: &Node, now: Timestamp) -> Option<Timestamp> {
         if !node.is_awake || (!self.conditions.has_work() && self.is_idle()) {
             return None;
@@ -154,7 +158,7 @@ impl TriggerRunner {
         std::mem::take(&mut self.to_begin)
     }
 
-    /// Asks for the attempts that are due.
+    /// Evaluates the trigger conditions, and sends a request to fire each trigger that is due.
     pub fn ask_to_fire(
         &mut self,
         node: &mut Node,
@@ -163,13 +167,14 @@ impl TriggerRunner {
         is_last_chance: bool,
         turn: &mut Turn<'_>,
     ) {
-        // A repeated increment counts twice until it is corrected.
+        // A retried increment counts twice until it is corrected, so wait for pending corrections.
         if node.can_decide() && corrections.is_idle() && !node.inbox_check.is_pending() {
             let now = turn.now;
             self.conditions.check(&node.store, views, now, || delay_ms(&node.members, &node.name, turn));
         }
         for Ask { name, id, is_for_combiner } in self.conditions.take_asks(turn.now, is_last_chance) {
-            // The write that reached the bound goes first, so that nothing is done because of a write that is lost.
+            // Send the write that reached the threshold first, so that a trigger never fires
+            // because of a lost write.
             node.flush_all(turn);
             let (route, ttl_ms) =
                 if is_for_combiner { (Route::Combiner, None) } else { (Route::Anyone, Some(HANDED_MS as u32)) };
@@ -180,7 +185,8 @@ impl TriggerRunner {
     pub fn take_fire(&mut self, node: &mut Node, from: Sender<'_>, name: &str, id: u64, turn: &mut Turn<'_>) {
         node.hear(from, Root::Old, turn);
         if self.handed.len() < TRIGGERS_MAX {
-            // Its predecessor may have acted, and the record of that may wait in the inbox.
+            // Drain the inbox first: another replica may already have fired the trigger, and its
+            // record may be waiting there.
             self.handed.entry((name.into(), id)).or_insert_with(|| Handed {
                 mark: node.barrier.mark(),
                 at: turn.now,
@@ -232,7 +238,8 @@ impl TriggerRunner {
         None
     }
 
-    /// Fails, having done nothing, if the trigger's receiver has too many calls under way.
+    /// Runs one attempt of a trigger. Fails without side effects if the webhook destination is at
+    /// its concurrency limit.
     fn attempt(&mut self, node: &mut Node, name: &Rc<str>, id: u64, turn: &mut Turn<'_>) -> Result<(), Receiver> {
         let is_calling = self.calls.values().any(|call| call.name == *name);
         let is_due =
@@ -294,12 +301,12 @@ fn write_once(
     let once = Once { key: format!("{}{}", request::OF_TRIGGER, id_text(run.id)), digest: 0, is_retry: false };
     let done = Run { is_done: true, ..run.clone() };
     if once.first(&node.store).is_some() {
-        // The write was applied, whether or not it would be accepted now.
+        // An earlier attempt already applied the write, even if it would be rejected now.
         record_run(node, name, &done, turn);
         return Ok(());
     }
     node.check_formats(&mut operations, Formats::WITH_PROGRAMS, turn.now)?;
-    // Last, since it lifts the limit of the store.
+    // The run record must come last, since it lifts the store limit for the transaction.
     operations.push(record(name, &done));
     node.apply(operations, None, Some(once), true, turn)?;
     node.counts.fired += 1;
@@ -313,9 +320,10 @@ fn end_attempt(node: &mut Node, name: &str, run: Run, error: Option<String>, tur
     record_run(node, name, &Run { is_done: error.is_none(), error, at: turn.now.0, ..run }, turn);
 }
 
-/// Unless the trigger was deleted, or done by another replica, meanwhile.
+/// Writes the record of a trigger run, unless the trigger was deleted or another replica completed
+/// it meanwhile.
 fn record_run(node: &mut Node, name: &str, run: &Run, turn: &mut Turn<'_>) {
-    // A run fits any frame and any store, so it is not refused.
+    // A run record fits in any frame and ignores the store limit, so it is never rejected.
     if Stored::of(&node.store, name).is_some_and(|stored| stored.is_open(run.id))
         && node.apply(vec![record(name, run)], None, None, false, turn).is_ok()
     {
@@ -323,7 +331,7 @@ fn record_run(node: &mut Node, name: &str, run: &Run, turn: &mut Turn<'_>) {
     }
 }
 
-/// A trigger as JSON.
+/// Returns a trigger's definition and state as JSON, or `None` if it does not exist.
 pub fn show(node: &Node, views: &Views, name: &str) -> Option<String> {
     let Stored { id, definition, run, .. } = Stored::of(&node.store, name)?;
     let (state, attempts, error) = match run {

@@ -1,4 +1,4 @@
-//! Requests about views. [`Views`] owns their state.
+//! Handles HTTP requests for views. [`Views`] owns their state.
 
 use std::rc::Rc;
 
@@ -19,7 +19,7 @@ pub fn read(
     until: Option<&str>,
     turn: &mut Turn<'_>,
 ) -> Result<Answer, Refusal> {
-    // Of a part of the data a minimum or a top may be anything.
+    // During bootstrap, a minimum or top-k over partial data may be arbitrarily wrong.
     let is_complete = node.repair.is_complete();
     let view = match views.read(name, &node.store, turn.now) {
         Err(Refusal::NoSuchView) if until.is_some() && !is_complete => return Err(Refusal::NotYet),

@@ -1,4 +1,5 @@
-//! Which reads may have another answer now, for a host whose clients wait for that.
+//! Tracks which watched reads may have changed, so that a host can serve long polls and event
+//! streams.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,25 +16,26 @@ use crate::ids::dot::{Seq, WriterId};
 use crate::store::{Names, Store};
 use crate::time::{Timestamp, Turn};
 
-/// How often the list of members is looked at: it changes as time passes, too.
+/// The interval at which watches on the member list fire. The list also changes with the passage of
+/// time.
 const MEMBERS_EVERY_MS: u64 = 1_000;
 
-/// What an answer depends on.
+/// The data that the response to a watched read depends on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Scope {
-    /// The keys of these names.
+    /// The keys with these names.
     Keys(Vec<String>),
-    /// Those whose names begin so.
+    /// The keys whose names start with this prefix.
     Prefix(String),
     View(String),
     Members,
-    /// All that was received.
+    /// The whole state.
     All,
-    /// It is no read, or none that can be answered.
+    /// The request is invalid or not a read, or its response never changes.
     Nothing,
 }
 
-/// The writes that a read waits for, from its `dayfly-after`.
+/// The writes that a read waits for, taken from its `dayfly-after` header.
 type Awaited = Vec<(WriterId, Seq)>;
 
 impl Scope {
@@ -52,7 +54,7 @@ impl Scope {
     }
 }
 
-/// Watches by a key. No set is empty.
+/// Maps keys to sets of watch ids. Empty sets are removed.
 #[derive(Debug, Default)]
 struct WatchIndex<K>(BTreeMap<K, BTreeSet<u64>>);
 
@@ -84,7 +86,8 @@ impl WatchIndex<String> {
                 found.extend(watches);
                 Bound::Excluded(key)
             } else {
-                // Any remaining prefix sorts before `key`, so it is a prefix of that too.
+                // Any remaining prefix of `name` sorts before `key`, so it is also a prefix of
+                // `key`.
                 let common = std::iter::zip(name.bytes(), key.bytes()).take_while(|(a, b)| a == b).count();
                 Bound::Included(&name[..name.floor_char_boundary(common)])
             };
@@ -92,7 +95,7 @@ impl WatchIndex<String> {
     }
 }
 
-/// The reads that are watched, by what they depend on.
+/// The active watches, indexed by the data that they depend on.
 #[derive(Debug, Default)]
 pub struct Watches {
     next: u64,
@@ -102,14 +105,14 @@ pub struct Watches {
     by_view: WatchIndex<String>,
     of_members: BTreeSet<u64>,
     of_all: BTreeSet<u64>,
-    /// The watches with a session token, by watch and by token.
+    /// The session token of each watch that has one. `by_token` is the reverse index.
     tokens: BTreeMap<u64, Awaited>,
     by_token: WatchIndex<Awaited>,
-    /// The tokens for which a read was last rejected. Their watches change once they are met.
+    /// The session tokens whose writes have not all arrived. Their watches fire once they have.
     unmet: BTreeSet<Awaited>,
-    /// The views whose answers may have changed since the last look.
+    /// The views that may have changed since the last call of `changed`.
     views: BTreeSet<Rc<str>>,
-    /// The state as of the last look, and whether a repair was under way.
+    /// The state digest at the last call of `changed`, and whether a repair was partial then.
     seen: Option<(Digest, bool)>,
     members_at: Timestamp,
 }
@@ -169,7 +172,7 @@ impl Watches {
         }
     }
 
-    /// Those that depend on keys of these names.
+    /// Returns the watches that depend on keys with these names.
     fn of_names(&self, names: &Names) -> BTreeSet<u64> {
         let Names::Some(names) = names else { return self.scopes.keys().copied().collect() };
         let mut found = BTreeSet::new();

@@ -1,8 +1,10 @@
-//! Combining: many replicas send their writes to one of them, the combiner, which joins them and publishes the result
-//! once an interval. With N replicas that each write in an interval this takes 2N messages in place of N².
+//! Combining: replicas send their deltas (*shares*) to one replica, the combiner, which broadcasts
+//! their join once per interval. With N writing replicas, an interval takes 2N messages instead of
+//! N².
 //!
-//! The broker elects the combiner: it lets only one consumer at a time read the queue. A message of that queue is
-//! acknowledged once the combined frame is confirmed, so no writes are lost with a combiner.
+//! The broker elects the combiner by allowing only one consumer of the queue at a time. A share is
+//! acknowledged only after the combined frame is confirmed, so no writes are lost if the combiner
+//! dies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,25 +17,30 @@ use crate::wire::chunk::Chunk;
 use crate::wire::frame::Combined;
 use crate::wire::tally::{self, COUNT_BYTES, Tally};
 
-/// The exact size of the next frame is computed again only after more than this part of a frame (one in so many) was added.
+/// The exact size of the next frame is recomputed only after `1 / REMEASURE_DIVISOR` of a frame has
+/// been added.
 const REMEASURED_PART: usize = 8;
 
-/// The shares of the present interval.
+/// The shares that the combiner has collected in the current interval.
 #[derive(Default)]
 pub struct Gathering {
-    /// The join of the shares, without the state of the combiner: each share has a removal together with its
-    /// replacement, and so has their join. The state may have removals whose replacements were not published yet.
+    /// The join of the shares, kept apart from the combiner's state. Each share holds a removal
+    /// together with its replacement, and so does their join. The combiner's state may hold
+    /// removals whose replacements are unpublished.
     store: Store,
-    /// Writers that are left out of the tally: new ones, which others cannot know yet, and those whose share has other
-    /// writers as well, since writes made together have to appear together.
+    /// The writers to exclude from the packed counter delta. These are new writers, which receivers
+    /// cannot resolve yet, and writers in multi-writer shares, whose entries must appear
+    /// atomically.
     in_full: BTreeSet<WriterId>,
-    /// The records of their senders, as far as they were new.
+    /// The updated member records of the senders, each with its `complete` flag.
     records: BTreeMap<String, (Record, bool)>,
-    /// An upper bound for the next frame, in bytes: its size when last computed, and the size of the shares since.
+    /// An upper bound on the size of the next frame: its last measured size plus the shares added
+    /// since.
     bytes: usize,
-    /// The bytes added since then.
+    /// The bytes added since the size was last measured.
     added_bytes: usize,
-    /// When to send, and the number of the first message; `None`: there is nothing to send.
+    /// The send deadline and the number of the first collected message, or `None` if the batch is
+    /// empty.
     pending: Option<(Timestamp, u64)>,
 }
 
@@ -52,14 +59,15 @@ impl Gathering {
         self.pending.map(|(_, first)| first)
     }
 
-    /// Whether the next frame has no room for so many bytes more. `known`: as in [`Self::take`].
+    /// Returns whether another `bytes` would overflow the next frame. See [`Self::take`] for
+    /// `known`.
     pub fn is_full_for(&mut self, bytes: usize, fill_bytes: usize, known: Option<&Store>) -> bool {
         let is_full = |now: &Self| now.pending.is_some() && now.bytes + bytes > fill_bytes;
-        // Most of a small share is its header, and a later count replaces an earlier one of the same writer. The exact
-        // size takes as long to compute as the frame itself, so it is computed seldom.
+        // The estimate is too high, since a small share is mostly header and a later counter total
+        // replaces an earlier one. Measuring costs as much as encoding the frame, so do it rarely.
         if is_full(self) && self.added_bytes > fill_bytes / REMEASURED_PART {
             let mut out = Writer::new();
-            let (due, _) = self.pending.expect("it is full");
+            let (due, _) = self.pending.expect("a full batch is not empty");
             self.combined(known).write(Era::at(due), &mut out);
             self.bytes = out.len();
             self.added_bytes = 0;
@@ -67,8 +75,10 @@ impl Gathering {
         is_full(self)
     }
 
-    /// Whether a share speaks of something that is gone by what was gathered already. Together they would not show that one of them
-    /// deleted what the other replaced, and the writer of a counter has to learn that.
+    /// Returns whether `chunk` covers a dot that the collected shares have already removed.
+    ///
+    /// Such shares must go in separate frames. Their join would hide that one deleted an entry that
+    /// the other replaced, which the writer of a counter needs to know.
     pub fn contradicts(&self, chunk: &Chunk) -> bool {
         chunk.parts.iter().any(|part| {
             let Some(seen) = self.store.seen(part.writer) else { return false };
@@ -80,7 +90,7 @@ impl Gathering {
         })
     }
 
-    /// The content of the next frame. `known`: as in [`Self::take`].
+    /// Builds the body of the next combined frame. See [`Self::take`] for `known`.
     fn combined(&self, known: Option<&Store>) -> Combined {
         let mut chunk = self.store.chunk(Range::ALL, None);
         let head_bits = |writer| known.filter(|_| !self.in_full.contains(&writer)).map(|known| known.head_bits(writer));
@@ -88,12 +98,14 @@ impl Gathering {
         Combined { members: Roster::of(self.records.values()), tally, chunk }
     }
 
-    /// Adds a share, to be sent within `wait_ms`. `known`: the state of the combiner before the share is joined.
+    /// Adds a share that must be sent within `wait_ms`. `known` is the combiner's state before it
+    /// joins the share.
     pub fn add(&mut self, share: Share<'_>, known: &Store, wait_ms: u32, now: Timestamp) {
         let Share { chunk, bytes, message } = share;
         let bytes = match &chunk.parts[..] {
             [part] if known.seen(part.writer).is_some() => {
-                // Several counts of one writer may take more than one each.
+                // Use the packed size only for a writer's first share, since several totals of one
+                // writer may not be packable.
                 let is_count = tally::can_tell(chunk, part) && self.store.seen(part.writer).is_none();
                 if is_count { COUNT_BYTES } else { bytes }
             }
@@ -112,8 +124,10 @@ impl Gathering {
         self.records.insert(record.name.clone(), (record, complete));
     }
 
-    /// Takes the content of the next frame, if there is any, with the number of its first message. `known`: the state
-    /// of the combiner, if the frame may use short names for writers that it has.
+    /// Empties the batch, and returns the frame body and the number of its first message, or `None`
+    /// if the batch was empty.
+    ///
+    /// If `known` holds the combiner's state, the ids of the writers in it may be abbreviated.
     pub fn take(&mut self, known: Option<&Store>) -> Option<(Combined, u64)> {
         let (_, first_message) = self.pending?;
         let combined = self.combined(known);
@@ -146,8 +160,8 @@ mod tests {
         let known = Store::new();
         gathering.add(Share { chunk: &first, bytes: 10, message: 4 }, &known, 100, Timestamp(1_000));
         gathering.add(Share { chunk: &second, bytes: 10, message: 5 }, &known, 100, Timestamp(1_050));
-        assert_eq!(gathering.due(), Some(Timestamp(1_100)), "the first one does not wait longer for the second");
-        let (gathered, first_message) = gathering.take(Some(&known)).expect("two were gathered");
+        assert_eq!(gathering.due(), Some(Timestamp(1_100)), "a second share does not extend the deadline");
+        let (gathered, first_message) = gathering.take(Some(&known)).expect("two shares were added");
         assert_eq!(first_message, 4);
         let mut apart = Store::new();
         [&first, &second].into_iter().for_each(|chunk| assert!(apart.join(chunk).changed()));
@@ -161,20 +175,20 @@ mod tests {
     #[test]
     fn a_frame_is_sent_before_it_is_too_full_and_an_empty_one_never_is() {
         const FILL_BYTES: usize = 2_000;
-        // As long as a share with its header, of which a combined frame has one alone.
+        // The size of a share including its frame header. A combined frame has only one header.
         const MESSAGE_BYTES: usize = 130;
         let mut gathering = Gathering::default();
         assert!(!gathering.is_full_for(FILL_BYTES + 1, FILL_BYTES, None));
         let mut writers = 0;
         while !gathering.is_full_for(MESSAGE_BYTES, FILL_BYTES, None) {
             writers += 1;
-            assert!(writers < 1_000, "it is never full");
+            assert!(writers < 1_000, "the batch never became full");
             let share = put(&mut Store::new(), writers, b"four");
             assert!(share.encode().len() <= MESSAGE_BYTES);
             gathering.add(Share { chunk: &share, bytes: MESSAGE_BYTES, message: 1 }, &Store::new(), 100, Timestamp(0));
         }
         let mut out = Writer::new();
-        gathering.take(None).expect("much was gathered").0.write(Era(0), &mut out);
+        gathering.take(None).expect("shares were added").0.write(Era(0), &mut out);
         let bytes = out.len();
         assert!((FILL_BYTES / 4 * 3..=FILL_BYTES).contains(&bytes), "{bytes} of {FILL_BYTES} bytes");
         assert!(!gathering.is_full_for(FILL_BYTES + 1, FILL_BYTES, None));
@@ -188,7 +202,7 @@ mod tests {
             assert!(!gathering.is_full_for(130, 2_000, None), "full after {message} messages");
             gathering.add(Share { chunk: &share, bytes: 130, message }, &Store::new(), 100, Timestamp(0));
         }
-        let (gathered, first_message) = gathering.take(None).expect("much was gathered");
+        let (gathered, first_message) = gathering.take(None).expect("shares were added");
         assert_eq!((first_message, gathered.chunk.parts[0].entries.len()), (1, 1));
     }
 }

@@ -1,28 +1,32 @@
-//! Whether the log has the state of this replica, after the broker may have lost the log.
+//! Verifies that the broker log contains this replica's state after the broker may have lost the
+//! log.
 //!
-//! One snapshot is not enough: the combiner that writes it may be a newcomer that found the broker empty, and has yet to get the database
-//! from this replica. So the replica reads the log, requests a snapshot if something is missing, and reads again after it.
+//! One snapshot is not enough: the combiner that writes it may be a new replica that found the
+//! broker empty and has yet to receive the database. So the replica replays the log, requests a
+//! snapshot if anything is missing, and replays it again.
 
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::store::{Range, Store};
 use crate::time::Timestamp;
 use crate::wire::chunk::Chunk;
 
-/// The least time from the first reading to the second. It doubles, since a log that is too small never has everything.
+/// The minimum delay before the second replay. It doubles each round, since a log that is too small
+/// never holds the whole state.
 const PAUSE_MS: u64 = 1_000;
 const PAUSE_MAX_MS: u64 = 600_000;
-/// For so many snapshots the replica is not quiet, so that its host lets it finish.
+/// For this many rounds the replica reports unfinished work, so that its host keeps it awake.
 const URGENT_ROUNDS: u32 = 3;
-/// The state is looked through in pieces of this size.
+/// The size of the pieces in which the store is scanned.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// The state of the check.
+/// The progress of a check of the broker log.
 #[derive(Debug, Default)]
 pub struct LogCheck {
     step: Step,
-    /// What the replica had when the check began, less what the log was seen to have. Later writes reach the log by themselves.
+    /// The dots that the replica had when the check began and that have not been found in the log.
+    /// Later writes reach the log through normal broadcasts.
     missing: Dots,
-    /// How many readings have found something missing.
+    /// The number of replays that found dots missing.
     rounds: u32,
 }
 
@@ -31,16 +35,17 @@ enum Step {
     #[default]
     Done,
     Doubted,
-    /// With what was read so far.
+    /// The log is being replayed. Holds the dots read so far.
     Reading(Dots),
-    /// For a later snapshot than this one, and for the end of the pause.
+    /// Waiting for a snapshot newer than `snapshot`, and for the backoff to end at `until`.
     Waiting {
         snapshot: u64,
         until: Timestamp,
     },
 }
 
-/// A state without its payloads. A removal takes no dot of its own, so the context alone would not show that one is missing.
+/// The dots of a state without its payloads. Removed dots are tracked separately, since the causal
+/// context alone does not reveal a missing removal.
 #[derive(Debug, Default)]
 struct Dots {
     context: DotSet,
@@ -59,7 +64,8 @@ impl Dots {
         }
     }
 
-    /// Also drops the writers that the store has folded meanwhile: no snapshot has them any more.
+    /// Removes the dots in `read`. Also drops writers that the store has since folded, which no
+    /// snapshot will contain.
     fn subtract(&mut self, read: &Self, store: &Store) {
         for (own, read) in [(&mut self.context, &read.context), (&mut self.removed, &read.removed)] {
             let kept = std::mem::take(own).into_iter().filter(|(writer, _)| store.seen(*writer).is_some());
@@ -75,22 +81,23 @@ impl Dots {
 }
 
 impl LogCheck {
-    /// Begins the check, or begins it again.
+    /// Starts or restarts the check.
     pub fn doubt(&mut self) {
         *self = Self { step: Step::Doubted, ..Self::default() };
     }
 
-    /// Whether nothing is in doubt.
+    /// Returns whether no check is pending.
     pub fn is_done(&self) -> bool {
         matches!(self.step, Step::Done)
     }
 
-    /// Whether the replica should stay awake for it.
+    /// Returns whether the replica should stay awake to finish the check.
     pub fn is_urgent(&self) -> bool {
         !self.is_done() && self.rounds <= URGENT_ROUNDS
     }
 
-    /// When the log is to be read. `snapshot` is the latest one that the replica has heard of.
+    /// Returns when to replay the log. `snapshot` identifies the latest snapshot that the replica
+    /// knows of.
     pub fn due(&self, snapshot: u64) -> Option<Timestamp> {
         match self.step {
             Step::Doubted => Some(Timestamp(0)),
@@ -99,7 +106,8 @@ impl LogCheck {
         }
     }
 
-    /// Begins a reading. No other may be under way, since the check needs the log from its start.
+    /// Starts a replay. No other replay may be running, since the check needs the log from its
+    /// start.
     pub fn begin_replay(&mut self, store: &Store) {
         if matches!(self.step, Step::Doubted) {
             store.walk_down(Range::ALL, None, PIECE_BYTES).for_each(|piece| self.missing.add(&piece.chunk));
@@ -107,19 +115,19 @@ impl LogCheck {
         self.step = if self.missing.is_empty() { Step::Done } else { Step::Reading(Dots::default()) };
     }
 
-    /// Whether the log is to be read now.
+    /// Returns whether the host should replay the log now.
     pub fn wants_replay(&self) -> bool {
         matches!(self.step, Step::Reading(_))
     }
 
-    /// Notes a chunk of the log.
+    /// Records the dots of a chunk that was read from the log.
     pub fn note(&mut self, chunk: &Chunk) {
         if let Step::Reading(read) = &mut self.step {
             read.add(chunk);
         }
     }
 
-    /// Notes that all of the log was read. Gives whether a snapshot is needed.
+    /// Finishes a replay, and returns whether a snapshot is needed.
     pub fn end_replay(&mut self, store: &Store, snapshot: u64, now: Timestamp) -> bool {
         let Step::Reading(read) = &self.step else { return false };
         self.missing.subtract(read, store);

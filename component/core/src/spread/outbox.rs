@@ -1,4 +1,5 @@
-//! The outbox: bursts of writes that share a frame, and frames that the broker has not confirmed.
+//! The outbox: batches local writes into frames, and keeps the frames for resending until the
+//! broker confirms them.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -13,42 +14,44 @@ use crate::types::once::Once;
 use crate::types::operation::Operation;
 use crate::values::cell::DataType;
 
-/// The most unconfirmed writes; more are refused.
+/// The maximum number of unconfirmed writes. Further writes are rejected.
 pub const UNSETTLED_MAX_WRITES: usize = 10_000;
-/// The same in bytes.
+/// The maximum total size of unconfirmed frames. Further writes are rejected.
 pub const UNSETTLED_MAX_BYTES: usize = 4 << 20;
-/// How many frames to single inboxes are kept in mind, in case the inbox is gone.
+/// The maximum number of unicast frames whose recipient is remembered, in order to detect lost
+/// inboxes.
 const ADDRESSED_MAX: usize = 1024;
-/// The delay before a failed frame is sent again: doubled each time, up to the maximum.
+/// The initial delay before a failed frame is resent. It doubles up to `RESEND_MAX_MS`.
 const RESEND_MIN_MS: u64 = 100;
 const RESEND_MAX_MS: u64 = 5_000;
 
-/// The writes of one HTTP request, kept until the broker has confirmed them: after a freeze beyond the retention they
-/// may have to be made again.
+/// The writes of one HTTP request. They are kept until the broker confirms them, since they may
+/// have to be reapplied after a freeze longer than the retention.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// The dots that its chunk covers.
+    /// The dots that the write's delta covers.
     pub dots: DotSet,
-    /// The first dot that it has made.
+    /// The first dot that the write created.
     pub first: Dot,
     pub counts: Vec<Count>,
     pub operations: Vec<(String, DataType, Operation)>,
-    /// What its removals were allowed to take away; none: whatever was there.
+    /// The dots that the write was allowed to remove (`dayfly-observed`), or `None` if it was
+    /// unrestricted.
     pub observed: Option<Rc<Observed>>,
     /// The idempotency key of the request, if it had one.
     pub once: Option<Once>,
-    /// Upper bound of its chunk in bytes.
+    /// An upper bound on the encoded size of the write's delta.
     pub wire_bytes: usize,
 }
 
 impl Written {
-    /// A piece of the transaction that began with this dot, without operations to apply again.
+    /// Wraps one piece of the transaction that began at `first`. It has no operations to reapply.
     pub fn of_piece(WritePiece { dots, wire_bytes }: WritePiece, first: Dot) -> Self {
         Self { dots, first, counts: Vec::new(), operations: Vec::new(), observed: None, once: None, wire_bytes }
     }
 }
 
-/// Writes that are to share the next frame.
+/// The local writes that will be sent together in the next frame.
 #[derive(Clone, Debug)]
 struct Burst {
     id: FrameId,
@@ -59,16 +62,16 @@ struct Burst {
 /// An unconfirmed frame that must not be lost.
 #[derive(Clone, Debug)]
 struct Unsettled {
-    /// The id under which it was first sent.
+    /// The frame's id at its first publish. Each resend gets a new id.
     first_id: FrameId,
     route: Route,
     body: Vec<u8>,
-    /// For the frame of a combiner, the number of the first message that it was made from.
+    /// For a combined frame, the number of the first received message that it includes.
     first_message: Option<u64>,
     writes: Vec<Written>,
-    /// When to send it again; `None`: it has not failed.
+    /// When to resend the frame, or `None` if its publish has not failed.
     resend_at: Option<Timestamp>,
-    /// The delay after the next failure.
+    /// The backoff to apply after the next failure.
     wait_ms: u64,
 }
 
@@ -80,12 +83,12 @@ pub struct Outbox {
     unsettled: BTreeMap<FrameId, Unsettled>,
     unsettled_bytes: usize,
     unsettled_writes: usize,
-    /// The receivers of frames to single inboxes.
+    /// The recipient of each unicast frame whose publish outcome is pending.
     addressed: BTreeMap<FrameId, String>,
 }
 
 impl Outbox {
-    /// An empty outbox that continues the ids of another.
+    /// Creates an empty outbox whose frame ids continue after `last`.
     pub fn after(last: FrameId) -> Self {
         Self { next_id: last.0, ..Self::default() }
     }
@@ -99,7 +102,8 @@ impl Outbox {
         FrameId(self.next_id)
     }
 
-    /// A frame without writes. If it is lost, the protocol asks again.
+    /// Creates a frame that is not resent on failure. The protocol recovers from its loss by
+    /// retrying.
     pub fn frame(&mut self, route: Route, body: Vec<u8>, ttl_ms: Option<u32>) -> Frame {
         let id = self.next_id();
         self.address(id, &route);
@@ -115,19 +119,19 @@ impl Outbox {
         }
     }
 
-    /// Whether writes must be refused because the broker does not keep up.
+    /// Returns whether new writes must be rejected because too many are waiting for the broker.
     pub fn is_busy(&self) -> bool {
         let waiting = self.burst.as_ref().map_or((0, 0), |burst| (burst.writes.len(), burst.wire_bytes));
         self.unsettled_writes + waiting.0 >= UNSETTLED_MAX_WRITES
             || self.unsettled_bytes + waiting.1 >= UNSETTLED_MAX_BYTES
     }
 
-    /// Whether a write of this size must wait for the next frame.
+    /// Returns whether a write of `wire_bytes` would overflow the current batch.
     pub fn is_full_for(&self, wire_bytes: usize, fill_bytes: usize) -> bool {
         self.burst.as_ref().is_some_and(|burst| burst.wire_bytes + wire_bytes > fill_bytes)
     }
 
-    /// Adds a write to the burst; gives the id of the frame that will carry it.
+    /// Adds a write to the current batch, and returns the id of the frame that will carry it.
     pub fn add(&mut self, written: Written) -> FrameId {
         let id = match &self.burst {
             Some(burst) => burst.id,
@@ -139,17 +143,18 @@ impl Outbox {
         id
     }
 
-    /// When to send the burst: at once, unless another was sent within `burst_ms`.
+    /// Returns when to send the batch: immediately, unless the previous one was sent less than
+    /// `burst_ms` ago.
     pub fn burst_due(&self, burst_ms: u32, now: Timestamp) -> Option<Timestamp> {
         self.burst.as_ref()?;
         Some(match self.burst_sent {
-            // A clock that jumped back must not hold writes up.
+            // A clock that jumped back must not delay writes.
             Some(sent) if sent <= now => sent.plus_ms(burst_ms.into()),
             _ => now,
         })
     }
 
-    /// An upper bound for the burst in bytes; 0 without one.
+    /// Returns an upper bound on the encoded size of the batch, or 0 if there is none.
     pub fn burst_bytes(&self) -> usize {
         self.burst.as_ref().map_or(0, |burst| burst.wire_bytes)
     }
@@ -161,29 +166,32 @@ impl Outbox {
         Some(dots)
     }
 
-    /// Sends the burst, as encoded in `body`.
+    /// Turns the current batch, encoded in `body`, into a frame that is kept until it is confirmed.
     ///
     /// # Panics
-    /// If there is no burst.
+    /// Panics if there is no batch.
     pub fn send_burst(&mut self, route: Route, body: Vec<u8>, now: Timestamp) -> Frame {
-        let burst = self.burst.take().expect("the caller made the body from the burst's dots");
+        let burst = self.burst.take().expect("the caller encoded the body from the batch");
         self.burst_sent = Some(now);
         self.send(burst.id, route, body, burst.writes, None)
     }
 
-    /// Sends the frame of a combiner, made from messages from this number on.
+    /// Creates a combined frame that is kept until it is confirmed. It includes the received
+    /// messages from `first_message` on.
     pub fn send_gathered(&mut self, body: Vec<u8>, first_message: u64) -> Frame {
         let id = self.next_id();
         self.send(id, Route::Everyone, body, Vec::new(), Some(first_message))
     }
 
-    /// Sends writes of other replicas to a neighbour; again, if that fails.
+    /// Creates a frame that forwards remote writes to a neighbour. It is resent if the publish
+    /// fails.
     pub fn pass_on(&mut self, route: Route, body: Vec<u8>) -> Frame {
         let id = self.next_id();
         self.send(id, route, body, Vec::new(), None)
     }
 
-    /// An inbox is gone: sends its unconfirmed frames to another one, unchanged, if they hold own writes, and drops the others.
+    /// Handles the loss of the inbox `from`. Its unconfirmed frames with local writes are
+    /// redirected to `to` unchanged, and the others are dropped.
     pub fn redirect(&mut self, from: &str, to: &str, now: Timestamp) {
         let is_meant = |unsettled: &Unsettled| matches!(&unsettled.route, Route::One(name) if name == from);
         let meant: Vec<FrameId> =
@@ -213,7 +221,7 @@ impl Outbox {
         frame
     }
 
-    /// The number of the first message whose combined frame is not confirmed.
+    /// Returns the number of the first received message whose combined frame is still unconfirmed.
     pub fn first_message(&self) -> Option<u64> {
         self.unsettled.values().filter_map(|unsettled| unsettled.first_message).min()
     }
@@ -231,7 +239,7 @@ impl Outbox {
         Some(unsettled)
     }
 
-    /// Handles the outcome of a publish. Gives the name of the receiver if its inbox is gone.
+    /// Handles a publish outcome. Returns the recipient's name if its inbox no longer exists.
     pub fn settle(&mut self, receipt: Receipt, now: Timestamp) -> Option<String> {
         let addressee = self.addressed.remove(&receipt.id);
         match receipt.verdict {
@@ -248,14 +256,14 @@ impl Outbox {
         }
     }
 
-    /// When the oldest failed frame is to be sent again. The others wait for it, so that receivers
+    /// Returns when to resend the oldest failed frame. The others wait for it, so that receivers
     /// get a writer's frames in order after an outage.
     pub fn resend_due(&self) -> Option<Timestamp> {
         let failed = self.unsettled.values().filter(|unsettled| unsettled.resend_at.is_some());
         failed.min_by_key(|unsettled| unsettled.first_id)?.resend_at
     }
 
-    /// All failed frames, oldest first and under new ids, if they are due by this time.
+    /// Returns all failed frames under new ids, oldest first, if the resend is due at `now`.
     pub fn resend(&mut self, now: Timestamp) -> Vec<Frame> {
         if self.resend_due().is_none_or(|at| at > now) {
             return Vec::new();
@@ -265,7 +273,7 @@ impl Outbox {
         due.sort_by_key(|id| self.unsettled[id].first_id);
         due.into_iter()
             .map(|id| {
-                let mut unsettled = self.release(id).expect("it was found above");
+                let mut unsettled = self.release(id).expect("the id was just collected");
                 unsettled.resend_at = None;
                 unsettled.wait_ms = (unsettled.wait_ms * 2).min(RESEND_MAX_MS);
                 let (id, route, body) = (self.next_id(), unsettled.route.clone(), unsettled.body.clone());
@@ -276,23 +284,24 @@ impl Outbox {
             .collect()
     }
 
-    /// Whether a frame with own writes has failed and is to be sent again.
+    /// Returns whether a frame with local writes has failed and is waiting to be resent.
     pub fn has_failed_writes(&self) -> bool {
         self.unsettled.values().any(|unsettled| unsettled.resend_at.is_some() && !unsettled.writes.is_empty())
     }
 
-    /// The last frame that has or will have own writes, of those that are not confirmed.
+    /// Returns the id of the last unconfirmed frame with local writes, which may be the unsent
+    /// batch.
     pub fn last_with_writes(&self) -> Option<FrameId> {
         let sent = self.unsettled.iter().rfind(|(_, unsettled)| !unsettled.writes.is_empty()).map(|(id, _)| *id);
         self.burst.as_ref().map(|burst| burst.id).or(sent)
     }
 
-    /// Whether nothing is unconfirmed.
+    /// Returns whether the broker has confirmed all writes and retained frames.
     pub fn is_settled(&self) -> bool {
         self.burst.is_none() && self.unsettled.is_empty()
     }
 
-    /// All writes that are not confirmed.
+    /// Returns all unconfirmed writes, including those in the unsent batch.
     pub fn unconfirmed(&self) -> impl Iterator<Item = &Written> {
         self.unsettled.values().flat_map(|it| &it.writes).chain(self.burst.iter().flat_map(|burst| &burst.writes))
     }
@@ -301,8 +310,8 @@ impl Outbox {
         self.unsettled_writes + self.burst.as_ref().map_or(0, |burst| burst.writes.len())
     }
 
-    /// Empties the outbox for a new incarnation. Gives the writes whose fate is unknown, oldest first. Ids go on
-    /// ascending, so that a late receipt matches no new frame.
+    /// Empties the outbox for a new incarnation, and returns the unconfirmed writes, oldest first.
+    /// Frame ids keep increasing, so that a late receipt cannot match a new frame.
     pub fn start_anew(&mut self) -> Vec<Written> {
         let mut frames: Vec<Unsettled> = std::mem::take(&mut self.unsettled).into_values().collect();
         frames.sort_by_key(|unsettled| unsettled.first_id);

@@ -1,12 +1,14 @@
-//! An overlay: each replica sends to given neighbours only, once an interval.
+//! Overlay dissemination: each replica sends only to its configured neighbours, once per interval.
 //!
-//! Writes are forwarded along a spanning tree ([`tree`]): new writes, own or received, are sent on all its links but
-//! the one that they arrived on, so no replica gets them twice. On the other links a replica only announces its place
-//! in the tree and its root from time to time, and these links replace broken ones of the tree: epidemic broadcast
-//! trees (Leitão, Pereira, Rodrigues, SRDS 2007), but with a tree that is agreed on rather than found by duplicates.
+//! Writes are forwarded along a spanning tree ([`tree`]). New writes, local or received, are sent
+//! on every tree link except the one they arrived on, so no replica gets them twice. The other
+//! links carry only periodic announcements of the tree position and state digest, and replace tree
+//! links that fail. This follows epidemic broadcast trees (Leitão, Pereira, Rodrigues, SRDS 2007),
+//! except that the tree is agreed on rather than discovered from duplicates.
 //!
-//! While there are writes, no two roots are equal. So losses show by gaps in the frame numbers of a link, and roots are
-//! compared once they stop changing. A replica that lacks something gets it by the usual repair with that neighbour.
+//! Digests never match while writes are in flight. Losses are therefore detected by gaps in a
+//! link's frame numbers, and digests are compared only once they stop changing. A replica that is
+//! missing writes runs a normal repair with that neighbour.
 
 mod link;
 mod tree;
@@ -28,36 +30,38 @@ use link::NeighbourState;
 pub use link::Parcel;
 use tree::Tree;
 
-/// The most neighbours of a replica.
+/// The maximum number of neighbours of a replica.
 pub const NEIGHBOURS_MAX: usize = 64;
-/// The least and the greatest interval, in milliseconds.
+/// The minimum send interval, in milliseconds.
 pub const INTERVAL_MIN_MS: u32 = 10;
-/// See [`INTERVAL_MIN_MS`].
+/// The maximum send interval, in milliseconds.
 pub const INTERVAL_MAX_MS: u32 = 60_000;
 
-// In intervals:
-/// After so long without a frame a replica announces its place in the tree. A root counts its beats as often.
+// The following durations are measured in send intervals.
+/// The idle time after which a replica announces its tree position on a link. The tree root
+/// advances its heartbeat at the same rate.
 const SAY_AFTER: u64 = 8;
-/// The same after its last writes.
+/// The delay between the last frame with writes and the next announcement on a link.
 const CLOSE_AFTER: u64 = 2;
-/// A neighbour that was silent for so long is left out of the tree.
+/// The silence after which a neighbour is removed from the tree.
 const SILENT_AFTER: u64 = 20;
-/// When two roots differ and neither changes for so long, a repair starts.
+/// How long two different digests must stay unchanged before a repair starts.
 const CALM_AFTER: u64 = 16;
-/// When the root of the parent was none of the latest roots here for so long, one repair starts even while there are writes.
+/// How long the parent's digest may match no recent local digest before a repair starts despite
+/// ongoing writes.
 const AGREE_WITHIN: u64 = 128;
-/// How long the beats of other roots are remembered.
+/// How long the heartbeats of other tree roots are remembered.
 const REMEMBER: u64 = 64;
-/// A change of the tree is announced within this part of an interval.
+/// A change to the tree is announced within the interval divided by this number.
 const HURRY: u64 = 8;
 
-/// Why neighbours were refused. The previous ones stay.
+/// The error for an invalid overlay configuration. The previous neighbours stay in effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct OverlayError(String);
 
 impl OverlayError {
-    /// For a replica that has a log.
+    /// Returns the error for setting neighbours on a replica that uses the broker log.
     pub fn of_log() -> Self {
         Self(
             "neighbours cannot be set on a replica with a broker log, because frames sent to \
@@ -69,21 +73,23 @@ impl OverlayError {
 
 pub struct Overlay {
     interval_ms: u64,
-    /// The offset of sending within an interval: not all replicas send at once.
+    /// The random offset of the send time within an interval, so that replicas do not all send at
+    /// once.
     phase_ms: u64,
     links: BTreeMap<String, NeighbourState>,
     tree: Tree,
-    /// When to send on the links of the tree; `None`: there is nothing to send.
+    /// When to next send on the tree links, or `None` if nothing is queued.
     sync_at: Option<Timestamp>,
-    /// Whether an own write is to be sent then.
+    /// Whether a local write is waiting to be sent at `sync_at`.
     expects: bool,
-    /// The greatest frame number so far, of former links too.
+    /// The highest frame number used so far, including on links that have been removed.
     numbers: u64,
-    /// The known writers by the head of their id; `None` if several share it.
+    /// The known writers by id prefix. The value is `None` if several writers share the prefix.
     heads: BTreeMap<Head, Option<WriterId>>,
 }
 
-/// Checks neighbours and interval. Without neighbours the interval does not matter.
+/// Validates a list of neighbours and a send interval. The interval is ignored if the list is
+/// empty.
 pub fn check(own: &str, neighbours: &[String], interval_ms: u32) -> Result<(), OverlayError> {
     let refuse = |reason: String| Err(OverlayError(reason));
     if neighbours.len() > NEIGHBOURS_MAX {
@@ -107,8 +113,8 @@ pub fn check(own: &str, neighbours: &[String], interval_ms: u32) -> Result<(), O
 }
 
 impl Overlay {
-    /// `numbers`: [`Self::numbers`] of an earlier overlay of this incarnation, so that no frame looks like an old one;
-    /// else 0.
+    /// Creates an overlay. `numbers` is [`Self::numbers`] of this incarnation's previous overlay,
+    /// or 0, so that new frames are not mistaken for old ones.
     pub fn new(own: &str, neighbours: &[String], interval_ms: u32, numbers: u64, chance: u64, now: Timestamp) -> Self {
         let interval_ms = u64::from(interval_ms);
         let mut overlay = Self {
@@ -125,7 +131,7 @@ impl Overlay {
         overlay
     }
 
-    /// Replaces the neighbours. Links to those that stay are kept.
+    /// Replaces the set of neighbours, keeping the link state of those that remain.
     pub fn set(&mut self, neighbours: &[String], interval_ms: u32, now: Timestamp) {
         self.interval_ms = interval_ms.into();
         self.phase_ms %= self.interval_ms;
@@ -136,7 +142,7 @@ impl Overlay {
         }
     }
 
-    /// The greatest frame number of any link so far.
+    /// Returns the highest frame number used on any link so far.
     pub fn numbers(&self) -> u64 {
         self.links.values().map(NeighbourState::number).max().unwrap_or(0).max(self.numbers)
     }
@@ -151,7 +157,8 @@ impl Overlay {
         self.set(&neighbours, self.interval_ms as u32, now);
     }
 
-    /// Notices by an overdue deadline that the process was paused, so that neighbours do not count as silent.
+    /// Detects from an overdue deadline that the process was paused, and extends the neighbours'
+    /// timeouts so that they do not count as silent.
     pub fn look_at_clock(&mut self, now: Timestamp) {
         let late_ms = self.due().map_or(0, |due| now.since_ms(due));
         if late_ms > 2 * self.interval_ms {
@@ -163,17 +170,18 @@ impl Overlay {
         self.links.contains_key(name)
     }
 
-    /// The root of the tree that this replica is in.
+    /// Returns the name of the root of this replica's spanning tree.
     pub fn root(&self) -> String {
         self.tree.claim_for("").root
     }
 
-    /// Has the place in the tree announced to all neighbours now.
+    /// Schedules an immediate announcement of the tree position to all neighbours.
     pub fn say_to_all(&mut self, now: Timestamp) {
         self.links.values_mut().for_each(|link| link.say_at = now);
     }
 
-    /// Handles a frame of a neighbour, apart from its writes. Gives whether an earlier frame may be missing.
+    /// Updates the link state from a neighbour's frame, without joining its writes. Returns whether
+    /// an earlier frame may have been lost.
     pub fn hear(
         &mut self,
         sender: &Record,
@@ -193,21 +201,22 @@ impl Overlay {
         is_gap
     }
 
-    /// The inbox of a neighbour is gone. The neighbour counts as gone until it is heard again.
+    /// Handles the loss of a neighbour's inbox. The neighbour counts as gone until it sends another
+    /// frame.
     pub fn lose(&mut self, name: &str) {
         if let Some(link) = self.links.get_mut(name) {
             link.forget();
         }
     }
 
-    /// Whether a neighbour is complete, and its latest root.
+    /// Returns whether a neighbour is complete, and its latest state digest.
     pub fn told_by(&self, name: &str) -> Option<(bool, Digest)> {
         let link = self.links.get(name)?;
         Some((link.complete, link.root?))
     }
 
-    /// Updates the place in the tree, by the neighbours that were heard and that `is_there` includes. Gives the
-    /// neighbours whose links have joined the tree.
+    /// Recomputes the tree position from the neighbours that are not silent and satisfy `is_awake`.
+    /// Returns the neighbours whose links have just joined the tree.
     pub fn tend(&mut self, now: Timestamp, is_there: impl Fn(&str) -> bool) -> Vec<String> {
         let silent_ms = SILENT_AFTER * self.interval_ms;
         for (name, link) in &mut self.links {
@@ -238,7 +247,8 @@ impl Overlay {
         grafted
     }
 
-    /// The neighbours to start a repair with: both roots differ and do not change, or have differed for very long.
+    /// Returns the neighbours that need a repair: their digest differs from ours and both are
+    /// stable, or the two have differed for very long.
     pub fn differing(&mut self, own: Digest, is_past: impl Fn(Digest) -> bool, now: Timestamp) -> Vec<String> {
         let (calm_ms, most_ms) = (CALM_AFTER * self.interval_ms, AGREE_WITHIN * self.interval_ms);
         let parent = self.tree.parent().map(str::to_owned);
@@ -252,30 +262,31 @@ impl Overlay {
         differing
     }
 
-    /// Whether this state includes those of all neighbours, by their latest roots.
+    /// Returns whether the local state includes the states of all neighbours, according to their
+    /// latest digests.
     pub fn agrees(&self) -> bool {
         self.links.values().all(|link| link.claim.is_none() || link.differs_since.is_none())
     }
 
-    /// When [`Self::tend`], [`Self::differing`] or [`Self::take`] has something to do.
+    /// Returns when [`Self::tend`], [`Self::differing`] or [`Self::take`] next has work to do.
     pub fn due(&self) -> Option<Timestamp> {
         let (silent_ms, calm_ms) = (SILENT_AFTER * self.interval_ms, CALM_AFTER * self.interval_ms);
         let links = self.links.values().map(|link| link.due(silent_ms, calm_ms));
         links.chain(self.sync_at).min()
     }
 
-    // --- what is gathered ---
+    // --- Queued writes and member records ---
 
     pub fn is_idle(&self) -> bool {
         self.sync_at.is_none()
     }
 
-    /// Whether the next frame to some neighbour has no room for so much more.
+    /// Returns whether another `weight` bytes would overflow the next frame to any neighbour.
     pub fn is_full_for(&self, weight: usize, fill_bytes: usize) -> bool {
         self.links.values().any(|link| link.weight > 0 && link.weight + weight > fill_bytes)
     }
 
-    /// Queues writes for all links of the tree but the one that they arrived on.
+    /// Queues writes for every tree link except the one that they arrived on.
     pub fn gather(&mut self, chunk: &Chunk, from: Option<&str>, now: Timestamp) {
         if chunk.is_empty() {
             return;
@@ -294,8 +305,9 @@ impl Overlay {
         self.sync_at = self.sync_at.or(Some(next_turn(now, self.interval_ms, self.phase_ms)));
     }
 
-    /// A repair has brought writes. They are not forwarded, since the pieces of a response belong together. Instead a frame number
-    /// is left out on each link of the tree, so that the neighbours notice a gap and start a repair themselves.
+    /// Skips a frame number on each tree link after a repair has brought new writes, so that the
+    /// neighbours see a gap and start their own repair. The writes are not forwarded, since the
+    /// pieces of a response must stay together.
     pub fn skip(&mut self, now: Timestamp) {
         let hurry_at = now.plus_ms(self.interval_ms / HURRY);
         for link in self.links.values_mut() {
@@ -306,7 +318,8 @@ impl Overlay {
         }
     }
 
-    /// Queues the record of a member.
+    /// Queues a member's record for every tree link, except those to its sender and to the member
+    /// itself.
     pub fn tell(&mut self, name: &str, from: Option<&str>, now: Timestamp) {
         let others = self
             .links
@@ -325,12 +338,12 @@ impl Overlay {
         self.sync_at = self.sync_at.or(Some(next_turn(now, self.interval_ms, self.phase_ms)));
     }
 
-    /// When to send on the links of the tree.
+    /// Returns when to next send on the tree links.
     pub fn turn_at(&self) -> Option<Timestamp> {
         self.sync_at
     }
 
-    /// Takes what is to be sent, for each link.
+    /// Removes and returns the queued writes and member records of each link.
     pub fn take(&mut self) -> Vec<Parcel> {
         self.sync_at = None;
         self.expects = false;
@@ -338,12 +351,13 @@ impl Overlay {
         full.map(|(name, link)| link.take(name)).collect()
     }
 
-    /// The neighbours that are due for an announcement.
+    /// Returns the neighbours that are due an announcement of the tree position.
     pub fn to_greet(&self, now: Timestamp) -> Vec<String> {
         self.links.iter().filter(|(_, link)| link.say_at <= now).map(|(name, _)| name.clone()).collect()
     }
 
-    /// The number of the next frame to a neighbour, and the place in the tree that it announces, if any.
+    /// Returns the number for the next frame to a neighbour, and the tree position to include in
+    /// it, if any.
     pub fn number(&mut self, to: &str, has_writes: bool, now: Timestamp) -> (u64, Option<Claim>) {
         let claim = self.tree.claim_for(to);
         let after_ms = self.interval_ms * if has_writes { CLOSE_AFTER } else { SAY_AFTER };
@@ -352,16 +366,16 @@ impl Overlay {
         (link.next_number(has_writes), link.tell_claim(claim, has_writes))
     }
 
-    // --- writers ---
+    // --- Abbreviated writer ids ---
 
-    /// Notes that a neighbour knows these writers, since it sent or was sent their writes.
+    /// Records that a neighbour knows these writers, because their writes were sent over its link.
     pub fn knows(&mut self, name: &str, writers: impl Iterator<Item = WriterId>) {
         if let Some(link) = self.links.get_mut(name) {
             link.knows.extend(writers);
         }
     }
 
-    /// Whether the head of the id identifies a writer for a neighbour.
+    /// Returns whether the id prefix is enough for a neighbour to identify `writer`.
     pub fn is_head_enough(&mut self, name: &str, writer: WriterId, store: &Store) -> bool {
         self.links.get(name).is_some_and(|link| link.knows.contains(&writer))
             && self.find(Head::of(writer), store) == Some(writer)
@@ -369,7 +383,8 @@ impl Overlay {
 
     pub fn find(&mut self, head: Head, store: &Store) -> Option<WriterId> {
         if !self.heads.contains_key(&head) {
-            // Rebuilt only for an unknown head: new writers are few.
+            // Rebuild the index only for an unknown prefix, which is rare because new writers are
+            // rare.
             self.heads.clear();
             for (writer, _) in store.context() {
                 let known = self.heads.entry(Head::of(writer)).or_insert(Some(writer));
@@ -380,20 +395,23 @@ impl Overlay {
     }
 }
 
-/// The end of the present interval.
+/// Returns the end of the current send interval.
 fn next_turn(now: Timestamp, interval_ms: u64, phase_ms: u64) -> Timestamp {
     let past_ms = (now.0 + interval_ms - phase_ms) % interval_ms;
     now.plus_ms(interval_ms - past_ms)
 }
 
-/// Whether two claims differ by more than the beat.
+/// Returns whether two tree positions differ in anything other than the heartbeat.
 fn is_elsewhere(one: &Claim, other: &Claim) -> bool {
     (&one.root, one.distance, one.is_child) != (&other.root, other.distance, other.is_child)
 }
 
-/// The part of a chunk to forward, for a state that is about to join it: the new writes. If the chunk has removals, all
-/// of it: the replacements may be here already, by a repair, and missing elsewhere. The chunk is forwarded as it was
-/// received and not as the state has it, since the state may have further removals whose replacements were not sent.
+/// Returns the part of `chunk` to forward, given the store before it joins the chunk.
+///
+/// Normally this is only the new writes. A chunk with removals is forwarded whole, because a repair
+/// may have brought the replacements here but not to other replicas. The result is taken from the
+/// chunk and not from the store, which may hold further removals whose replacements were never
+/// sent.
 pub fn news(store: &Store, chunk: &Chunk) -> Chunk {
     let (mut news, mut known) = (DotSet::default(), DotSet::default());
     for part in &chunk.parts {
@@ -421,7 +439,8 @@ pub fn news(store: &Store, chunk: &Chunk) -> Chunk {
     told.extract(&news)
 }
 
-/// An upper bound for the size of a chunk in a frame, however its writers are named.
+/// Returns an upper bound on the encoded size of a chunk, whether or not its writer ids are
+/// abbreviated.
 pub fn weight(chunk: &Chunk) -> usize {
     let mut used = vec![false; chunk.cells.len()];
     let mut weight = CHUNK_BYTES;
@@ -470,8 +489,8 @@ mod tests {
         let mut source = Store::new();
         let before = put(&mut source, 1, b"a");
         let after = put(&mut source, 2, b"a");
-        assert_eq!((after.parts.len(), after.entry_count()), (2, 1), "it speaks of the entry that it replaces");
-        // A repair has brought what took the place, and holds the removal back.
+        assert_eq!((after.parts.len(), after.entry_count()), (2, 1), "the delta covers the replaced entry");
+        // A repair has brought the replacement but is still holding back the removal.
         let mut state = join(Store::new(), &before);
         let mut removals = DotSet::default();
         state.join_piece(&after, &mut removals);

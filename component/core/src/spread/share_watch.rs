@@ -1,8 +1,10 @@
-//! The sharing side of combining: watches whether the combiner publishes the shares of this replica.
+//! The sending side of combining: detects a combiner that has stopped publishing this replica's
+//! shares.
 //!
-//! The broker needs a minute of missed heartbeats to replace a combiner that hangs (a stopped process, a stalled machine). Its
-//! shares are safe in the queue meanwhile, but no other replica sees them. So if no combined frame arrives for some seconds after a
-//! share, a replica publishes its latest writes and the following ones itself, until a combiner is heard again.
+//! The broker needs a minute of missed heartbeats to replace a combiner that hangs, for example in
+//! a stopped process. The shares are safe in the queue meanwhile, but no other replica sees them.
+//! So if no combined frame arrives within a few seconds of a share, the replica broadcasts its
+//! recent and subsequent writes directly until one does.
 
 use std::collections::VecDeque;
 
@@ -10,20 +12,21 @@ use crate::ids::dot::Dot;
 use crate::ids::intervals::DotSet;
 use crate::time::Timestamp;
 
-/// The longest silence of a combiner after a share, besides its interval.
+/// How long to wait for a combined frame after sending a share, in addition to the combiner's
+/// interval.
 const SILENCE_MAX_MS: u64 = 3_000;
-/// A share that is younger than this may be missing in a frame of the combiner.
+/// A share younger than this may still be in flight, and so be missing from a combined frame.
 const ON_ITS_WAY_MS: u64 = 1_000;
-/// For how long writes are published directly, unless a combiner is heard.
+/// How long writes are broadcast directly if no combined frame arrives.
 const DIRECT_MS: u64 = 60_000;
-/// The most bursts kept. With a hanging combiner older ones arrive late.
+/// The maximum number of shares remembered. If the combiner hangs, older ones are delivered late.
 const BURSTS_MAX: usize = 1_024;
 
 #[derive(Clone, Debug)]
 struct Burst {
     sent: Timestamp,
     dots: DotSet,
-    /// Those that were live when they were sent.
+    /// The dots that were live when the share was sent.
     live: DotSet,
     wire_bytes: usize,
 }
@@ -32,13 +35,14 @@ struct Burst {
 pub struct ShareWatch {
     /// Shares that may not have been published, oldest first.
     bursts: VecDeque<Burst>,
-    /// Since when a combined frame is due; `None`: none is.
+    /// Since when this replica has been waiting for a combined frame, or `None` if it is not
+    /// waiting.
     silent_since: Option<Timestamp>,
     direct_until: Option<Timestamp>,
 }
 
 impl ShareWatch {
-    /// Notes a share, with its writes, if any.
+    /// Records that a share was sent. `dots` is empty for a share without writes.
     pub fn shared(&mut self, dots: DotSet, live: DotSet, wire_bytes: usize, now: Timestamp) {
         self.silent_since.get_or_insert(now);
         if dots.is_empty() {
@@ -50,7 +54,8 @@ impl ShareWatch {
         self.bursts.push_back(Burst { sent: now, dots, live, wire_bytes });
     }
 
-    /// Notes a combined frame. `is_equal`: whether its root is that of this replica, so that all shares are in it.
+    /// Records the arrival of a combined frame. `is_equal` is true if its digest matches ours,
+    /// which means that all shares were published.
     pub fn heard(&mut self, is_equal: bool, now: Timestamp) {
         self.direct_until = None;
         if is_equal {
@@ -61,7 +66,7 @@ impl ShareWatch {
         self.silent_since = (!self.bursts.is_empty()).then_some(now);
     }
 
-    /// Whether a combined frame is due.
+    /// Returns whether this replica is waiting for a combined frame.
     pub fn is_owed(&self) -> bool {
         self.silent_since.is_some()
     }
@@ -70,14 +75,16 @@ impl ShareWatch {
         self.direct_until.is_some_and(|until| now < until)
     }
 
-    /// When the combiner counts as hanging. `combine_ms`: its interval.
+    /// Returns when the combiner will be considered hung, given its interval `combine_ms`.
     pub fn due(&self, combine_ms: u32) -> Option<Timestamp> {
         self.silent_since.map(|since| since.plus_ms(SILENCE_MAX_MS + u64::from(combine_ms)))
     }
 
-    /// The combiner hangs: gives the writes to publish, a set for each frame, latest first, so that no replacement
-    /// arrives after its removal. Writes whose entries were replaced by others than these are left out: replicas that
-    /// lack them get them by repair, together with the replacements.
+    /// Switches to direct broadcasts, and returns the dots to republish as one set per frame.
+    ///
+    /// The newest writes come first, so that a replacement never arrives after its removal. Writes
+    /// whose entries were replaced by writes outside this set are omitted. Peers get them by
+    /// repair, together with the replacements.
     pub fn go_around(&mut self, fill_bytes: usize, is_live: impl Fn(Dot) -> bool, now: Timestamp) -> Vec<DotSet> {
         self.silent_since = None;
         self.direct_until = Some(now.plus_ms(DIRECT_MS));
@@ -140,7 +147,7 @@ mod tests {
         let mut watch = ShareWatch::default();
         watch.shared(DotSet::default(), DotSet::default(), 0, Timestamp(0));
         assert!(!watch.is_direct(Timestamp(3_099)));
-        assert!(watch.go_around(1_000, |_| true, Timestamp(3_100)).is_empty(), "only a lease was to be told");
+        assert!(watch.go_around(1_000, |_| true, Timestamp(3_100)).is_empty(), "the share had no writes");
         assert!(watch.is_direct(Timestamp(3_100)) && !watch.is_direct(Timestamp(3_100 + DIRECT_MS)));
         watch.heard(false, Timestamp(4_000));
         assert!(!watch.is_direct(Timestamp(4_000)));

@@ -1,15 +1,17 @@
-//! Snapshots in the log. The log of the broker has all frames to everyone, up to a size, and drops the oldest beyond
-//! it. So from time to time the whole state is written into it again, which covers what is dropped.
+//! Writes snapshots to the broker log. The log holds all broadcast frames up to a size limit and
+//! then drops the oldest, so the full state is appended periodically to cover them.
 //!
-//! A broker stores more than the body of each message, and the frames of idle replicas are mostly overhead. So the size of the log
-//! is computed with that overhead, and with the snapshot itself, which has to stay until the next one is complete.
+//! The broker stores more than the body of each message, and the frames of idle replicas are mostly
+//! overhead. The size estimate therefore includes this overhead, and the last snapshot itself,
+//! which must stay in the log until the next one is complete.
 //!
-//! The snapshot must have everything that is dropped, and its writer may lack something that others have. So it reads
-//! the log first.
+//! A snapshot must contain everything that the broker will drop, and its writer may have missed
+//! writes. The writer therefore replays the log first.
 //!
-//! The growth of the log since the last snapshot is gossiped, because no replica need live from one snapshot to the
-//! next. A replica that sees that one is due asks the combiner, of which there is one. The request stays in the queue
-//! until the snapshot is confirmed, so a combiner that dies has a successor.
+//! No replica has to live from one snapshot to the next, so the growth of the log since the last
+//! snapshot is gossiped. When a snapshot is due, any replica requests it from the combiner. The
+//! request stays in the queue until the snapshot is confirmed, so another replica takes over if the
+//! combiner dies.
 
 use std::collections::BTreeMap;
 
@@ -18,29 +20,33 @@ use crate::store::{Piece, Range, Ranges, Store};
 use crate::time::{Timestamp, Turn};
 pub use crate::wire::frame::LogMark;
 
-/// The most unconfirmed pieces.
+/// The maximum number of snapshot pieces that may await a broker confirm.
 const UNSETTLED_MAX: usize = 8;
-/// The overhead of a message in the log, at most. Seen in streams of RabbitMQ: 210 bytes in 3.10, 170 in 4.0.
+/// An upper bound on the broker's overhead per log message. RabbitMQ streams were measured at 210
+/// bytes in 3.10 and 170 in 4.0.
 const MESSAGE_BYTES: u64 = 256;
-/// A snapshot counts as at most this part of the log (one in so many), which it does not exceed in a log of the
-/// recommended size (`log-bytes` in `wit/lifecycle.wit`). In a smaller log the next one would be due at once.
+/// A snapshot is counted as at most `1 / SNAPSHOT_DIVISOR` of the log, which holds for the
+/// recommended log size (`log-bytes` in `wit/lifecycle.wit`). Without this cap, a smaller log would
+/// need the next snapshot immediately.
 const SNAPSHOT_PART: u64 = 8;
-/// A snapshot is due when the log has grown by a quarter of its bound since the last one; when by half, it is urgent.
+/// A snapshot is due when a quarter of the log's capacity has been written since the last one, and
+/// urgent at half.
 const DUE_PART: u64 = 4;
 const URGENT_PART: u64 = 2;
-/// The greatest random delay before a replica requests a snapshot, unless that is urgent: another may do so first.
+/// The maximum random delay before a non-urgent snapshot request, which lets another replica send
+/// it first.
 const ASK_MAX_MS: u64 = 1_000;
-/// The delay before it repeats the request.
+/// The delay before a snapshot request is repeated.
 const ASK_AGAIN_MS: u64 = 10_000;
-/// The pause after the broker has refused a piece.
+/// The delay before a snapshot continues after a piece failed to publish.
 const RETRY_MS: u64 = 1_000;
 
-/// The log, as this replica knows it, and the snapshot that it writes.
+/// This replica's estimate of the broker log's growth, and the snapshot that it is writing.
 #[derive(Debug)]
 pub struct Log {
-    /// The size of the log; 0: there is none.
+    /// The capacity of the log in bytes, or 0 if the log is disabled.
     bound_bytes: u64,
-    /// Whether other replicas have gossiped about a log.
+    /// Whether a peer's frames show that it uses a broker log.
     is_elsewhere: bool,
     mark: LogMark,
     ask_at: Option<Timestamp>,
@@ -49,47 +55,50 @@ pub struct Log {
     pub written: u64,
 }
 
-/// A snapshot that is being written.
+/// The progress of a snapshot that this replica is writing.
 #[derive(Debug)]
 struct Writing {
-    /// The number of the message that requested it.
+    /// The number of the received message that requested the snapshot.
     message: u64,
     began: Timestamp,
-    /// Whether the log was read since then, so that all of it is here.
+    /// Whether the log has been replayed since the request, so that the local state includes all of
+    /// it.
     has_read: bool,
-    /// The growth of the log when this snapshot began: it covers that.
+    /// The growth of the log when the snapshot began, all of which the snapshot covers.
     covered_bytes: u64,
-    /// The size of its pieces in the log, including repeated ones.
+    /// The log space that the snapshot's pieces take, including resent ones.
     written_bytes: u64,
     rest: Ranges,
-    /// The ranges of unconfirmed pieces.
+    /// The dot range of each piece that the broker has not confirmed yet.
     unsettled: BTreeMap<FrameId, Range>,
-    /// The end of a pause.
+    /// The earliest time for the next piece, used to back off after a failed publish.
     not_before: Timestamp,
 }
 
 impl Log {
-    /// For a log of so many bytes; 0: there is none.
+    /// Creates the state for a log with a capacity of `bound_bytes`. 0 disables the log.
     pub fn new(bound_bytes: u64) -> Self {
         Self { bound_bytes, is_elsewhere: false, mark: LogMark::default(), ask_at: None, writing: None, written: 0 }
     }
 
-    /// The log as another instance of this replica knew it. `is_kept`: [`Self::is_kept`] there.
+    /// Restores the state after instance recycling. `is_kept` is the previous instance's
+    /// [`Self::is_kept`].
     pub fn resumed(bound_bytes: u64, mark: LogMark, is_kept: bool, written: u64) -> Self {
         Self { is_elsewhere: is_kept, mark, written, ..Self::new(bound_bytes) }
     }
 
-    /// What to gossip.
+    /// Returns the log growth to gossip in frame headers.
     pub fn mark(&self) -> LogMark {
         self.mark
     }
 
-    /// Whether frames to everyone are logged, for readers that know no writers.
+    /// Returns whether broadcasts are logged. If so, they need full writer ids, since a replaying
+    /// replica knows no writers.
     pub fn is_kept(&self) -> bool {
         self.bound_bytes > 0 || self.is_elsewhere
     }
 
-    /// Joins the mark of another replica.
+    /// Merges the log growth that a peer has gossiped.
     pub fn merge(&mut self, mark: LogMark) {
         self.is_elsewhere |= mark != LogMark::default();
         if self.bound_bytes > 0 {
@@ -97,7 +106,7 @@ impl Log {
         }
     }
 
-    /// Adds a message to everyone.
+    /// Accounts for a broadcast message of `bytes` that was appended to the log.
     pub fn grow(&mut self, bytes: usize) {
         if self.bound_bytes > 0 {
             self.mark.bytes += bytes as u64 + MESSAGE_BYTES;
@@ -113,13 +122,14 @@ impl Log {
         self.bound_bytes > 0 && self.mark.bytes > self.bound_bytes / DUE_PART
     }
 
-    /// Whether writes are refused until there is a snapshot, since the broker might drop what none covers. At three
-    /// quarters of the size; the rest is for messages under way and for the snapshot itself.
+    /// Returns whether writes must be rejected until the next snapshot, because the broker could
+    /// drop frames that no snapshot covers. The limit is three quarters of the capacity, which
+    /// leaves room for messages in flight and for the snapshot.
     pub fn is_full(&self) -> bool {
         self.bound_bytes > 0 && self.mark.bytes > self.bound_bytes / 4 * 3
     }
 
-    /// When [`Self::asks`] or [`Self::next_piece`] has something to do.
+    /// Returns when [`Self::asks`] or [`Self::next_piece`] next has work to do.
     pub fn due(&self) -> Option<Timestamp> {
         let can_go_on =
             |writing: &Writing| writing.has_read && writing.unsettled.len() < UNSETTLED_MAX && !writing.rest.is_empty();
@@ -129,7 +139,7 @@ impl Log {
         }
     }
 
-    /// Whether to request a snapshot from the combiner now.
+    /// Returns whether to request a snapshot from the combiner now, and schedules the next request.
     pub fn asks(&mut self, turn: &mut Turn<'_>) -> bool {
         if !self.is_due() || self.writing.is_some() {
             self.ask_at = None;
@@ -150,7 +160,7 @@ impl Log {
         }
     }
 
-    /// As combiner, starts the snapshot that the message of this number requests.
+    /// Starts a snapshot if one is due. `message` is the number of the received request.
     pub fn begin(&mut self, message: u64, now: Timestamp) {
         if self.is_due() && self.writing.is_none() {
             self.writing = Some(Writing {
@@ -166,29 +176,30 @@ impl Log {
         }
     }
 
-    /// Whether the log is to be read before a snapshot is written.
+    /// Returns whether the log must be replayed before the snapshot can be written.
     pub fn wants_replay(&self) -> bool {
         self.writing.as_ref().is_some_and(|writing| !writing.has_read)
     }
 
-    /// Notes that all of the log was read.
+    /// Records that the whole log has been replayed.
     pub fn end_replay(&mut self) {
         if let Some(writing) = &mut self.writing {
             writing.has_read = true;
         }
     }
 
-    /// Stops the snapshot: before a freeze it is left to the next combiner.
+    /// Abandons the current snapshot before a freeze, leaving it to the next combiner.
     pub fn abandon(&mut self) {
         self.writing = None;
     }
 
-    /// The number of the message that requested the present snapshot.
+    /// Returns the number of the message that requested the current snapshot, which must stay
+    /// unacknowledged.
     pub fn first_message(&self) -> Option<u64> {
         self.writing.as_ref().map(|writing| writing.message)
     }
 
-    /// The next piece, if there is room for one more.
+    /// Returns the next snapshot piece to send, or `None` if there is none or it has to wait.
     pub fn next_piece(&mut self, store: &Store, fill_bytes: usize, now: Timestamp) -> Option<Piece> {
         let has_room = |writing: &&mut Writing| {
             writing.has_read && writing.unsettled.len() < UNSETTLED_MAX && writing.not_before <= now
@@ -200,7 +211,7 @@ impl Log {
         Some(piece)
     }
 
-    /// Notes the frame of a piece.
+    /// Records the frame in which a snapshot piece was sent.
     pub fn sent(&mut self, frame: FrameId, bytes: usize, covers: Range) {
         if let Some(writing) = &mut self.writing {
             writing.written_bytes += bytes as u64 + MESSAGE_BYTES;
@@ -208,7 +219,7 @@ impl Log {
         }
     }
 
-    /// Notes the outcome of a publish. Gives whether the snapshot is complete.
+    /// Handles a publish outcome, and returns whether it completed the snapshot.
     pub fn settle(&mut self, receipt: Receipt, now: Timestamp) -> bool {
         let Some(writing) = &mut self.writing else { return false };
         let Some(range) = writing.unsettled.remove(&receipt.id) else { return false };
@@ -219,7 +230,8 @@ impl Log {
                 writing.not_before = now.plus_ms(RETRY_MS);
             }
             Verdict::Unroutable => {
-                // The broker has no log, whatever the configuration says. The next request comes later.
+                // The broker has no log, despite the configuration. Abandon the snapshot until the
+                // next request.
                 self.writing = None;
                 return false;
             }
@@ -229,7 +241,7 @@ impl Log {
         }
         let own_bytes = writing.written_bytes.min(self.bound_bytes / SNAPSHOT_PART);
         let bytes = self.mark.bytes.saturating_sub(writing.covered_bytes) + own_bytes;
-        // Later than any other one, even if clocks differ.
+        // Make the snapshot id exceed all earlier ones, even if clocks differ.
         self.mark = LogMark { snapshot: writing.began.0.max(self.mark.snapshot + 1), bytes };
         self.writing = None;
         self.ask_at = None;
@@ -270,12 +282,12 @@ mod tests {
         assert!(!at(0, |turn| log.asks(turn)) && log.due().is_none());
         log.grow(1);
         assert_eq!(log.due(), Some(Timestamp(0)));
-        assert!(!at(0, |turn| log.asks(turn)), "another may ask first");
+        assert!(!at(0, |turn| log.asks(turn)), "the request is delayed by jitter");
         assert_eq!(log.due(), Some(Timestamp(7)));
         assert!(at(7, |turn| log.asks(turn)));
         assert!(!at(8, |turn| log.asks(turn)));
         log.merge(LogMark { snapshot: 5, bytes: 0 });
-        assert_eq!(log.due(), None, "another has written one");
+        assert_eq!(log.due(), None, "a peer has written a snapshot");
     }
 
     #[test]
@@ -292,7 +304,7 @@ mod tests {
 
     #[test]
     fn idle_replicas_fill_the_log_with_what_the_broker_adds_to_their_beats() {
-        // What a stream of RabbitMQ 3.10 was seen to store for each.
+        // The measured overhead per message in a RabbitMQ 3.10 stream.
         const STORED_BYTES: usize = 210;
         const BEAT_BYTES: usize = 60;
         let mut log = Log::new(BOUND);
@@ -353,7 +365,7 @@ mod tests {
             }
             assert!((1..=UNSETTLED_MAX).contains(&sent.len()), "{} at once", sent.len());
             for (id, chunk) in sent {
-                // Each third one is refused at first.
+                // Every third publish fails.
                 let fails = id.0 % 3 == 0;
                 refused += usize::from(fails);
                 let verdict = if fails { Verdict::Failed } else { Verdict::Confirmed };
@@ -372,7 +384,7 @@ mod tests {
         assert_eq!(
             log.mark(),
             LogMark { snapshot: 1_000, bytes },
-            "what came meanwhile is not covered, and it takes room"
+            "the growth includes later frames and the snapshot itself"
         );
         assert_eq!((log.first_message(), log.written), (None, 1));
     }

@@ -1,8 +1,9 @@
-//! Brief chunks: a shorter encoding for links of an overlay, where both ends know most writers already.
+//! Compact deltas: a shorter chunk encoding for overlay links, where both ends already know most
+//! writers.
 //!
-//! A writer that the receiver should know is identified by the head of its id. The receiver may not know it, or know
-//! several with this head, so a check over the full ids shows whether all were resolved correctly; a chunk that was not
-//! counts as lost. A cell is encoded by its difference from the one before.
+//! A writer that the receiver should know is identified by a prefix of its id. The receiver may
+//! know no such writer or several, so a checksum over the full ids verifies the resolution. A delta
+//! that fails the check counts as lost. Each cell is encoded relative to the previous one.
 
 use crate::ids::digest::Digest;
 use crate::ids::dot::{Era, WriterId};
@@ -14,19 +15,19 @@ use crate::wire::chunk::{
     write_intervals,
 };
 
-/// The random bits of a writer in a head.
+/// The number of a writer id's random bits that its prefix includes.
 const HEAD_BITS: u32 = 24;
-/// The same in bytes.
+/// The size of a prefix's random bits in bytes.
 const HEAD_BYTES: usize = HEAD_BITS as usize / 8;
-/// The bytes of all random bits of a writer.
+/// The size of a full writer id's random part in bytes.
 const FULL_BYTES: usize = 12;
 
-/// The first bits of the id of a writer: its era, and some random bits.
+/// A prefix of a writer id: its era and its first 24 random bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Head(pub u64);
 
 impl Head {
-    /// Of a writer.
+    /// Returns the prefix of a writer id.
     pub fn of(writer: WriterId) -> Self {
         Self((writer.0 >> (96 - HEAD_BITS)) as u64)
     }
@@ -44,30 +45,31 @@ impl Head {
     }
 }
 
-/// How a writer is identified.
+/// Identifies a writer in a compact delta.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Name {
-    /// By its id.
+    /// The full writer id.
     Full(WriterId),
-    /// By its head.
+    /// A prefix of the id, which the receiver must resolve.
     Head(Head),
 }
 
-/// A brief chunk.
+/// A chunk whose writer ids may be abbreviated.
 ///
-/// Invariant, which decoding checks: as [`Chunk`], but that writers ascend shows only once heads are resolved.
+/// Decoding checks the same invariants as for [`Chunk`], except for the order of writers, which can
+/// be checked only once the prefixes are resolved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Brief {
     /// The cells of the entries, as in [`Chunk`].
     pub cells: Vec<Cell>,
-    /// The parts, as in [`ChunkPart`].
+    /// The writer, causal context and live entries of each part, as in [`ChunkPart`].
     pub parts: Vec<(Name, Intervals, ChunkEntries)>,
-    /// The check over the full ids of all writers; 0 if there are no heads.
+    /// The checksum over the full ids of all writers, or 0 if none is abbreviated.
     pub check: u32,
 }
 
 impl Brief {
-    /// Identifies the writers by their heads that the receiver `knows`.
+    /// Converts a chunk, abbreviating the writers for which `knows` returns true.
     pub fn of(chunk: Chunk, mut knows: impl FnMut(WriterId) -> bool) -> Self {
         let check = check_of(chunk.parts.iter().map(|part| part.writer));
         let parts = chunk.parts.into_iter().map(|part| {
@@ -85,17 +87,18 @@ impl Brief {
         self.parts.iter().any(|(name, ..)| matches!(name, Name::Head(_)))
     }
 
-    /// Whether it covers no dot.
+    /// Returns whether the delta covers no dots.
     pub fn is_empty(&self) -> bool {
         self.parts.is_empty()
     }
 
-    /// How many live entries it brings.
+    /// Returns the number of live entries in the delta.
     pub fn entry_count(&self) -> usize {
         self.parts.iter().map(|(.., entries)| entries.len()).sum()
     }
 
-    /// The chunk, if `find` gives the right writer for each head. Else nothing of it can be used.
+    /// Expands the writer prefixes with `find`. Returns `None` if any prefix is unknown or resolves
+    /// to the wrong writer.
     pub fn resolve(self, mut find: impl FnMut(Head) -> Option<WriterId>) -> Option<Chunk> {
         let has_heads = self.has_heads();
         let part = |(name, context, entries)| {
@@ -111,7 +114,7 @@ impl Brief {
         (is_meant && is_in_order).then_some(Chunk { cells: self.cells, parts })
     }
 
-    /// Appends the canonical encoding, in a frame of this era.
+    /// Appends the canonical encoding for a frame of the given era.
     pub fn write(&self, era: Era, out: &mut Writer) {
         let (mut names, mut spans, mut cells) = (Writer::new(), Writer::new(), Writer::new());
         let (mut numbers, mut lengths) = (CellRuns::default(), Writer::new());
@@ -144,7 +147,7 @@ impl Brief {
         self.parts.iter().flat_map(|(.., entries)| entries).for_each(|entry| out.raw(&entry.payload));
     }
 
-    /// Reads to the end; whatever breaks the invariant or a bound is refused.
+    /// Decodes a delta from the rest of `reader`. Fails if it violates an invariant or a limit.
     pub fn read(era: Era, reader: &mut Reader<'_>) -> Result<Self, CodecError> {
         let (cells, mut rest) = BriefParts::of(era, reader)?;
         let mut parts = Vec::with_capacity(rest.count);
@@ -155,7 +158,7 @@ impl Brief {
     }
 }
 
-/// Walks an encoded brief chunk, part by part.
+/// Decodes a compact delta incrementally, one writer's part at a time.
 #[derive(Clone)]
 pub struct BriefParts<'a> {
     era: Era,
@@ -163,14 +166,14 @@ pub struct BriefParts<'a> {
     spans: Reader<'a>,
     runs: ReadRuns<'a>,
     payloads: Payloads<'a>,
-    /// How many parts there are.
+    /// The total number of parts.
     count: usize,
-    /// As [`Brief::check`].
+    /// The checksum over the full writer ids. See [`Brief::check`].
     check: u32,
 }
 
 impl<'a> BriefParts<'a> {
-    /// Reads what precedes the parts, and leaves nothing to the reader. Gives the cells as well.
+    /// Consumes the rest of `reader`, and returns the delta's cells and a decoder for its parts.
     pub fn of(era: Era, reader: &mut Reader<'a>) -> Result<(Vec<Cell>, Self), CodecError> {
         let mut column = || reader.bytes().map(Reader::new);
         let (names, spans) = (column()?, column()?);
@@ -193,24 +196,25 @@ impl<'a> BriefParts<'a> {
         Ok((cells, Self { era, names, spans, runs, payloads, count, check }))
     }
 
-    /// How many parts there are.
+    /// Returns the total number of parts.
     pub fn count(&self) -> usize {
         self.count
     }
 
-    /// Skips the checks of the rest, which was read before.
+    /// Skips validation of the remaining payloads, which an earlier pass has checked.
     pub fn trust(&mut self) {
         self.payloads.trust();
     }
 
-    /// The next part of a chunk with these cells; `None` at the end.
+    /// Decodes the next part, or returns `None` at the end.
     pub fn read(&mut self, cells: &[Cell]) -> Result<Option<(Name, Intervals, ChunkEntries)>, CodecError> {
         let mut entries = ChunkEntries::new();
         let part = self.walk(cells, Some(&mut entries))?;
         Ok(part.map(|(name, context)| (name, context, entries)))
     }
 
-    /// The same, with the entries appended there. Without `entries` they are only checked.
+    /// Decodes the next part and appends its entries to `entries`. If `entries` is `None`, they are
+    /// only validated.
     pub fn walk(
         &mut self,
         cells: &[Cell],
@@ -238,15 +242,16 @@ impl<'a> BriefParts<'a> {
     }
 }
 
-/// The check over the full ids of writers that are sent in a shorter form.
+/// Computes the checksum over the full ids of writers that are sent abbreviated.
 pub fn check_of(writers: impl Iterator<Item = WriterId>) -> u32 {
     let mut all = Digest::default();
     writers.for_each(|writer| all.add(Digest::of(writer, 0)));
-    // The last bits of each of the two words.
+    // Fold the digest into 32 bits by combining the low halves of its two words.
     (all.0[0] ^ all.0[1]) as u32
 }
 
-/// A writer: twice the distance of its era from that of the frame, plus one if the id is complete; then the random bits.
+/// Encodes a writer as a tag followed by its random bits. The tag is twice the distance from the
+/// frame's era to the writer's, plus one for a full id.
 fn write_name(out: &mut Writer, era: Era, name: Name) {
     let tag = |of: Era, is_full: bool| u64::from(era.0.wrapping_sub(of.0)) << 1 | u64::from(is_full);
     match name {
@@ -276,8 +281,11 @@ fn read_name(reader: &mut Reader<'_>, era: Era) -> Result<Name, CodecError> {
     }
 }
 
-/// A context and its live dots: twice the number of intervals, plus one if all dots are live; the intervals; unless all
-/// are live, the lengths of alternating runs of dead and live dots.
+/// Encodes a causal context and which of its dots are live.
+///
+/// The first number is twice the interval count, plus one if all dots are live. The intervals
+/// follow. Unless all dots are live, the lengths of alternating runs of removed and live dots come
+/// last.
 fn write_context(out: &mut Writer, context: &Intervals, entries: &[ChunkEntry]) {
     let all_live = context.len() == entries.len() as u64;
     out.number((context.interval_count() as u64) << 1 | u64::from(all_live));
@@ -287,11 +295,11 @@ fn write_context(out: &mut Writer, context: &Intervals, entries: &[ChunkEntry]) 
     }
     let mut runs: Vec<u64> = vec![0];
     let mut push = |count: u64, is_live: bool| {
-        // Runs of dead dots have even indices.
+        // Runs of removed dots are at even indices.
         if count > 0 && runs.len().is_multiple_of(2) != is_live {
             runs.push(0);
         }
-        *runs.last_mut().expect("it begins with one") += count;
+        *runs.last_mut().expect("`runs` is never empty") += count;
     };
     let mut live = entries.iter().map(|entry| entry.seq).peekable();
     for (mut low, high) in context.iter() {
@@ -305,7 +313,7 @@ fn write_context(out: &mut Writer, context: &Intervals, entries: &[ChunkEntry]) 
     runs.into_iter().for_each(|run| out.number(run));
 }
 
-/// Reads what [`write_context`] wrote, and calls for each live dot.
+/// Decodes the output of [`write_context`], and calls `live` for each live dot.
 fn read_context(
     reader: &mut Reader<'_>,
     mut live: impl FnMut(u64) -> Result<(), CodecError>,
@@ -330,7 +338,7 @@ fn read_context(
         }
         let mut rest = run;
         while rest > 0 {
-            let (low, high) = span.expect("no more dots are left than there are");
+            let (low, high) = span.expect("the run is within the context");
             let count = rest.min(high - low + 1);
             if is_live {
                 (low..low + count).try_for_each(&mut live)?;
@@ -346,7 +354,7 @@ fn read_context(
     Ok(context)
 }
 
-/// The last field of the path, if a cell differs from the one before in nothing else.
+/// Returns the last field of the cell's path if that is its only difference from the previous cell.
 fn brother<'a>(last: Option<&Cell>, cell: &'a Cell) -> Option<&'a str> {
     let last = last?;
     let (field, path) = cell.path.split_last()?;
@@ -385,8 +393,8 @@ fn read_cells(column: &[u8]) -> Result<Vec<Cell>, CodecError> {
     all_different(cells)
 }
 
-/// The cells of the entries as runs: 0 and the number of entries in a row that each have a new cell; or a cell number
-/// plus one, and the number of entries in a row with that cell.
+/// Run-length encodes the cell indices of the entries as (kind, length) pairs. Kind 0 means that
+/// each entry uses the next new cell. Any other kind is the index of a repeated cell plus one.
 #[derive(Default)]
 struct CellRuns {
     out: Writer,
@@ -423,7 +431,7 @@ impl CellRuns {
 #[derive(Clone)]
 struct ReadRuns<'a> {
     reader: Reader<'a>,
-    /// The kind, and how many are left.
+    /// The kind of the current run and the number of entries left in it.
     run: Option<(u64, u64)>,
     used: u32,
     cells: usize,
@@ -456,7 +464,7 @@ impl ReadRuns<'_> {
         Ok((kind - 1) as u32)
     }
 
-    /// Ends the reading; an error if something is left.
+    /// Fails if any run, cell or input is left unused.
     fn end(&self) -> Result<(), CodecError> {
         if self.run.is_some_and(|(_, left)| left > 0) {
             return Err(CodecError::Broken("a run of cells is too long"));
@@ -481,7 +489,8 @@ mod tests {
         WriterId(u128::from(ERA.0) << 96 | random)
     }
 
-    /// Elements of a set, some of each writer's, and the last of each replaces the first.
+    /// Builds a chunk in which each writer adds three set elements, the last of which replaces the
+    /// first.
     fn chunk(writers: &[WriterId]) -> Chunk {
         let mut store = Store::new();
         for writer in writers {
@@ -498,7 +507,7 @@ mod tests {
         let mut out = Writer::new();
         brief.write(ERA, &mut out);
         let bytes = out.into_bytes();
-        let read = Brief::read(ERA, &mut Reader::new(&bytes)).expect("it was written");
+        let read = Brief::read(ERA, &mut Reader::new(&bytes)).expect("the encoding is valid");
         assert_eq!(read, *brief);
         read
     }
@@ -511,18 +520,14 @@ mod tests {
         let brief = Brief::of(chunk.clone(), |_| true);
         let find = |head| known.into_iter().find(|writer| Head::of(*writer) == head);
         assert_eq!(sent(&brief).resolve(find), Some(chunk.clone()));
-        assert_eq!(
-            sent(&full).resolve(|_| None),
-            Some(chunk.clone()),
-            "nobody need know a writer that is named in full"
-        );
+        assert_eq!(sent(&full).resolve(|_| None), Some(chunk.clone()), "full ids need no lookup");
         assert_eq!(sent(&brief).resolve(|_| None), None);
         let length = |brief: &Brief| {
             let mut out = Writer::new();
             brief.write(ERA, &mut out);
             out.len()
         };
-        assert!(length(&brief) + 2 * 9 - 4 == length(&full), "a head is nine bytes shorter, and a check takes four");
+        assert!(length(&brief) + 2 * 9 - 4 == length(&full), "a prefix saves 9 bytes and the checksum takes 4");
         assert!(length(&full) < chunk.encode().len());
     }
 

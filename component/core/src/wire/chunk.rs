@@ -1,5 +1,6 @@
-//! Chunks: deltas of a state. A chunk covers a set of dots and has the live entries among them; the entries of the
-//! other dots are removed. Chunks can be joined in any order, any number of times.
+//! Chunks, the encoding of state deltas. A chunk covers a set of dots and holds the live entries
+//! among them. The other dots are removals. Chunks can be joined in any order and any number of
+//! times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -12,16 +13,20 @@ use crate::structures::codec::{CodecError, Reader, Writer};
 use crate::values::cell::{Cell, DataType, PATH_MAX_FIELDS};
 use crate::values::payload::{self, Payload};
 
-/// The bound of sequence numbers: a writer is used for little more than an hour, and sketches have 36 bits for them.
+/// The exclusive upper bound on sequence numbers. Sketches have 36 bits for them, which is enough
+/// because a writer id is used for about an hour at most.
 pub const SEQ_END: u64 = 1 << 36;
 
-/// A chunk.
+/// A state delta: a causal context and the live entries within it, grouped by writer.
 ///
-/// Invariant, which decoding checks: the parts ascend by writer; no part is empty; a part's entries ascend by sequence
-/// number and are within its context; the cells stand in the order of their first use, and each is used.
+/// Decoding checks these invariants:
+///
+/// - The parts are sorted by writer, and none is empty.
+/// - A part's entries are sorted by sequence number and lie within its context.
+/// - The cells are in order of first use, and each is used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Chunk {
-    /// The cells of the entries.
+    /// The cells that the entries refer to by index.
     pub cells: Vec<Cell>,
     /// The parts, one for each writer.
     pub parts: Vec<ChunkPart>,
@@ -30,15 +35,15 @@ pub struct Chunk {
 /// The part of a chunk for one writer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChunkPart {
-    /// Whose dots.
+    /// The writer of all dots in this part.
     pub writer: WriterId,
-    /// The dots that it covers.
+    /// The sequence numbers that this part covers, both live and removed.
     pub context: Intervals,
-    /// Those of them that are live.
+    /// The live entries among the covered dots.
     pub entries: ChunkEntries,
 }
 
-/// The entries of a part. Nearly always there is one, which takes no heap memory.
+/// The entries of a part. There is nearly always just one, which is stored inline.
 pub type ChunkEntries = SmallVec<[ChunkEntry; 1]>;
 
 /// A live entry in a chunk.
@@ -48,28 +53,28 @@ pub struct ChunkEntry {
     pub seq: u64,
     /// The cell's index in the chunk.
     pub cell: u32,
-    /// The bytes.
+    /// The entry's encoded value.
     pub payload: Payload,
 }
 
 impl Chunk {
-    /// Whether it covers no dot.
+    /// Returns whether the chunk covers no dots.
     pub fn is_empty(&self) -> bool {
         self.parts.is_empty()
     }
 
-    /// How many live entries it brings: the *elements* of Enes et al. (ICDE 2019).
+    /// Returns the number of live entries, called *elements* by Enes et al. (ICDE 2019).
     pub fn entry_count(&self) -> usize {
         self.parts.iter().map(|part| part.entries.len()).sum()
     }
 
-    /// The dots of its live entries.
+    /// Returns the dots of the live entries.
     pub fn live(&self) -> impl Iterator<Item = Dot> + '_ {
         let dot = |writer| move |entry: &ChunkEntry| Dot { writer, seq: Seq(entry.seq) };
         self.parts.iter().flat_map(move |part| part.entries.iter().map(dot(part.writer)))
     }
 
-    /// Restores the invariant about cells after parts were removed.
+    /// Drops unused cells and renumbers the rest in order of first use, after parts were removed.
     pub fn put_cells_in_order(&mut self) {
         let mut numbers: BTreeMap<u32, u32> = BTreeMap::new();
         let before = std::mem::take(&mut self.cells);
@@ -82,19 +87,19 @@ impl Chunk {
     }
 }
 
-/// The first byte of an encoded chunk.
+/// The format version, which is the first byte of an encoded chunk.
 const FORMAT: u8 = 1;
 
 impl Chunk {
-    /// The canonical encoding: columns of writers and intervals, cells, sequence numbers, cell numbers, lengths; then
-    /// the payloads, to the end.
+    /// Returns the canonical encoding. It has columns for writers, intervals, cells, sequence
+    /// numbers, cell indices and payload lengths, followed by the payloads.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Writer::new();
         self.write(&mut out);
         out.into_bytes()
     }
 
-    /// Appends the same.
+    /// Appends the canonical encoding to `out`.
     pub fn write(&self, out: &mut Writer) {
         let mut parts = PartsWriter::default();
         self.parts.iter().for_each(|part| parts.add(part));
@@ -102,7 +107,7 @@ impl Chunk {
     }
 }
 
-/// Encodes a chunk, part by part.
+/// Encodes a chunk incrementally, one writer's part at a time.
 #[derive(Default)]
 pub struct PartsWriter {
     dots: DotsWriter,
@@ -127,10 +132,10 @@ impl PartsWriter {
         }
     }
 
-    /// Appends the chunk of these cells and all parts to `out`.
+    /// Finishes the chunk with the given cells and appends it to `out`.
     pub fn end(self, cells: &[Cell], out: &mut Writer) {
         out.byte(FORMAT);
-        // Reserved.
+        // The second byte is reserved and always 0.
         out.byte(0);
         self.dots.end(out);
         let mut column = Writer::new();
@@ -140,7 +145,7 @@ impl PartsWriter {
     }
 }
 
-/// Walks an encoded chunk, part by part.
+/// Decodes a chunk incrementally, one writer's part at a time.
 #[derive(Clone)]
 pub struct Parts<'a> {
     dots: Dots<'a>,
@@ -150,28 +155,29 @@ pub struct Parts<'a> {
     cells_used: u32,
 }
 
-/// Walks the payloads of an encoded chunk.
+/// Reads the payloads of an encoded chunk in order.
 #[derive(Clone)]
 pub struct Payloads<'a> {
     lengths: Reader<'a>,
-    /// One behind the other.
+    /// The concatenated payloads.
     all: Reader<'a>,
-    /// Whether they were checked before: to check JSON again would take as long as all else.
+    /// Whether the payloads were already validated. Validating JSON again would double the decoding
+    /// time.
     is_checked: bool,
 }
 
 impl<'a> Payloads<'a> {
-    /// Of these lengths.
+    /// Creates a reader from the column of lengths and the concatenated payloads.
     pub fn of(lengths: Reader<'a>, all: Reader<'a>) -> Self {
         Self { lengths, all, is_checked: false }
     }
 
-    /// Skips the checks of the rest.
+    /// Skips validation of the remaining payloads.
     pub fn trust(&mut self) {
         self.is_checked = true;
     }
 
-    /// The next one, of an entry of this type.
+    /// Reads the next payload and validates it for the type `leaf`.
     #[inline]
     pub fn read(&mut self, leaf: DataType) -> Result<&'a [u8], CodecError> {
         let length = usize::try_from(self.lengths.number()?).map_err(|_| CodecError::Short)?;
@@ -182,14 +188,14 @@ impl<'a> Payloads<'a> {
         Ok(payload)
     }
 
-    /// Ends the reading; an error if something is left.
+    /// Fails if any lengths or payload bytes are left unread.
     pub fn end(&self) -> Result<(), CodecError> {
         self.lengths.end().and_then(|()| self.all.end())
     }
 }
 
 impl<'a> Parts<'a> {
-    /// Reads what precedes the parts. Gives the cells as well.
+    /// Decodes the header of a chunk, and returns its cells and a decoder for its parts.
     pub fn of(bytes: &'a [u8]) -> Result<(Vec<Cell>, Self), CodecError> {
         let mut reader = Reader::new(bytes);
         match reader.byte()? {
@@ -206,18 +212,18 @@ impl<'a> Parts<'a> {
         Ok((cells, Self { dots, seqs, numbers, payloads: Payloads::of(lengths, reader), cells_used: 0 }))
     }
 
-    /// How many parts are left.
+    /// Returns the number of parts left to decode.
     pub fn count(&self) -> usize {
         self.dots.count()
     }
 
-    /// Skips the checks of the rest, which was read before.
+    /// Skips validation of the remaining payloads, which an earlier pass has checked.
     pub fn trust(&mut self) {
         self.payloads.trust();
     }
 
-    /// The next part of a chunk with these cells, with its entries appended there; `None` at the end. Without `entries` they are
-    /// only checked.
+    /// Decodes the next part and appends its entries to `entries`, or only validates them if
+    /// `entries` is `None`. Returns `None` at the end.
     pub fn walk(
         &mut self,
         cells: &[Cell],
@@ -226,7 +232,8 @@ impl<'a> Parts<'a> {
         let Some((writer, context)) = self.dots.read()? else { return self.end(cells).map(|()| None) };
         let count = self.seqs.number()?;
         if let Some(entries) = &mut entries {
-            // Each takes at least one byte, so no count makes this allocate more than the input justifies.
+            // Each entry takes at least one input byte, so a forged count cannot cause a large
+            // allocation.
             entries.reserve_exact(count.min(self.payloads.lengths.len() as u64) as usize);
         }
         let mut next = 1;
@@ -259,7 +266,7 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// Appends a set of dots: a column of writers and one of intervals.
+/// Encodes a set of dots as a column of writers and a column of intervals.
 pub fn write_dots<'a>(out: &mut Writer, dots: impl Iterator<Item = (WriterId, &'a Intervals)>) {
     let mut columns = DotsWriter::default();
     dots.for_each(|(writer, intervals)| columns.add(writer, intervals));
@@ -285,7 +292,8 @@ impl DotsWriter {
     }
 }
 
-/// Reads a set of dots: writers ascending, none with an empty set.
+/// Decodes a set of dots. The writers must be in ascending order, and each must have at least one
+/// dot.
 pub fn read_dot_set(reader: &mut Reader<'_>) -> Result<DotSet, CodecError> {
     let mut dots = Dots::of(reader)?;
     let read: Result<DotSet, CodecError> = std::iter::from_fn(|| dots.read().transpose()).collect();
@@ -293,12 +301,12 @@ pub fn read_dot_set(reader: &mut Reader<'_>) -> Result<DotSet, CodecError> {
     read
 }
 
-/// Walks a set of dots, writer by writer.
+/// Decodes a set of dots incrementally, one writer at a time.
 #[derive(Clone)]
 struct Dots<'a> {
     writers: Reader<'a>,
     spans: Reader<'a>,
-    /// The writer before.
+    /// The previous writer, used to check the order.
     last: Option<WriterId>,
 }
 
@@ -307,12 +315,12 @@ impl<'a> Dots<'a> {
         Ok(Self { writers: Reader::new(reader.bytes()?), spans: Reader::new(reader.bytes()?), last: None })
     }
 
-    /// How many writers are to come.
+    /// Returns the number of writers left to decode.
     fn count(&self) -> usize {
         self.writers.len() / size_of::<WriterId>()
     }
 
-    /// The next writer with its dots.
+    /// Decodes the next writer and its dots, or returns `None` at the end.
     fn read(&mut self) -> Result<Option<(WriterId, Intervals)>, CodecError> {
         if self.writers.is_empty() {
             return Ok(None);
@@ -325,24 +333,24 @@ impl<'a> Dots<'a> {
         Ok(Some((writer, read_intervals(&mut self.spans, count)?)))
     }
 
-    /// Ends the reading; an error if something is left.
+    /// Fails if any intervals are left unread.
     fn end(self) -> Result<(), CodecError> {
         self.spans.end()
     }
 }
 
-/// Appends the intervals of one writer's dots; their number is the caller's to write.
+/// Appends the intervals of one writer's dots. The caller must encode their count.
 pub fn write_intervals(out: &mut Writer, intervals: &Intervals) {
     let mut least = 1;
     for (low, high) in intervals.iter() {
         out.number(low - least);
         out.number(high - low);
-        // Intervals do not touch, so the next begins two higher at least.
+        // Intervals are never adjacent, so the next one starts at `high + 2` or later.
         least = high + 2;
     }
 }
 
-/// Reads so many intervals; none is refused.
+/// Decodes `count` intervals. Fails if `count` is 0.
 pub fn read_intervals(reader: &mut Reader<'_>, count: u64) -> Result<Intervals, CodecError> {
     if count == 0 {
         return Err(CodecError::Broken("a writer without dots"));
@@ -368,20 +376,21 @@ fn read_interval(reader: &mut Reader<'_>, least: u64) -> Result<(u64, u64), Code
     }
 }
 
-/// Marks the type of a key, other than a map, whose cell says when its entries end.
+/// The flag in the key type byte for a cell with expiry entries. Types with fields encode their
+/// leaf type separately instead.
 const EXPIRY: u8 = 0x80;
-/// The same for a cell with baselines.
+/// The flag in the key type byte for a cell with counter baselines.
 const BASELINE: u8 = 0x40;
-/// The same for a cell with repeats.
+/// The flags in the key type byte for a cell with entries that cancel retried increments.
 const REPEAT: u8 = EXPIRY | BASELINE;
 
-/// The same for a cell of folding.
+/// The flag in the key type byte for a cell with fold entries.
 const FOLD: u8 = 0x20;
 
-/// Precedes the generation of a cell, unless that is 0. No type has this number.
+/// The marker byte that precedes a nonzero cell generation. No data type has this number.
 const GENERATION: u8 = 0;
 
-/// Appends a cell.
+/// Appends the encoding of a cell.
 pub fn write_cell(out: &mut Writer, cell: &Cell) {
     if cell.generation > 0 {
         out.byte(GENERATION);
@@ -412,13 +421,13 @@ fn read_cells(column: &[u8]) -> Result<Vec<Cell>, CodecError> {
     all_different(cells)
 }
 
-/// Refuses a cell that is there twice.
+/// Returns `cells` unchanged, or an error if it contains a duplicate.
 pub fn all_different(cells: Vec<Cell>) -> Result<Vec<Cell>, CodecError> {
     let is_right = cells.iter().collect::<BTreeSet<_>>().len() == cells.len();
     if is_right { Ok(cells) } else { Err(CodecError::Broken("duplicate cell")) }
 }
 
-/// Reads a cell.
+/// Decodes and validates a cell.
 pub fn read_cell(reader: &mut Reader<'_>) -> Result<Cell, CodecError> {
     let (generation, number) = match reader.byte()? {
         GENERATION => match reader.number()? {
@@ -456,16 +465,18 @@ fn type_of(number: u8) -> Result<DataType, CodecError> {
     DataType::from_number(number).ok_or(CodecError::Broken("unsupported data type"))
 }
 
-/// Upper bounds for the bytes of an encoded chunk's parts: what every chunk has, a writer's part, an interval.
+/// An upper bound on the fixed overhead of an encoded chunk, in bytes.
 pub const CHUNK_BYTES: usize = 32;
-/// See [`CHUNK_BYTES`].
+/// An upper bound on the overhead of each writer's part in an encoded chunk, in bytes.
 pub const PART_BYTES: usize = 24;
-/// See [`CHUNK_BYTES`]. Numbers up to 2^16 take 3 bytes, which nearly all are; those that are not have room in the slack
-/// that frames have beyond what they are filled to.
+/// The bytes budgeted for each interval in an encoded chunk. Nearly all numbers are below 2^16 and
+/// take at most 3 bytes. Larger ones fit in the slack that frames have above their target size.
 pub const INTERVAL_BYTES: usize = 6;
 
-/// An upper bound for the bytes that an entry takes in an encoded chunk; with the cell's, if it is the cell's first.
+/// Returns an upper bound on the encoded size of an entry. If the entry is the first in its cell,
+/// pass the cell as `first_of` to include its size.
 pub fn entry_wire_bytes(first_of: Option<&Cell>, payload_bytes: usize) -> usize {
-    // Sequence number 3, cell number 3, length 5, and for a cell: types, lengths.
+    // 3 bytes for the sequence number, 3 for the cell index and 5 for the length. A cell adds 8 for
+    // its types and lengths.
     payload_bytes + 11 + first_of.map_or(0, |cell| cell.text_bytes() + 8)
 }

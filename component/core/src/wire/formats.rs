@@ -1,45 +1,48 @@
-//! Which formats a replica understands.
+//! Member formats: the version of the features that a replica can decode.
 //!
-//! Replicas of the first version drop a frame that holds anything unknown to them, even a field of a record; the text that names a
-//! member's host they pass on as it is. So that text tells it: `native+6`. Who says nothing there understands the first version's.
+//! Replicas of the first release drop any frame with unknown content, even a new field in a member
+//! record, but they relay a member's host string unchanged. The format is therefore announced as a
+//! suffix of that string, as in `native+6`. No suffix means the format of the first release.
 
-/// The formats of a version. Each has those of the versions before.
+/// A member format version. Each version includes the features of all earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Formats(u8);
 
-/// The most bytes of a host's text.
+/// The maximum length of a host string in bytes, including the suffix.
 const HOST_MAX_BYTES: usize = 32;
-/// Follows the formats of a replica that holds folding back. Earlier versions read only this, as the last format without folding.
+/// A second suffix that marks a replica that has disabled folding. Older versions parse only this
+/// suffix, and read it as the last format without folding.
 const HOLDS_FOLDING: &str = "+3";
 
 impl Formats {
-    /// Statements on when something ends, and registers that are set once.
+    /// Adds expiry entries and write-once registers.
     pub const WITH_ENDS: Self = Self(1);
-    /// Baselines of counters, and the header `dayfly-observed`, which earlier versions ignore.
+    /// Adds counter baselines and the `dayfly-observed` header, which earlier versions ignore.
     pub const WITH_OBSERVED: Self = Self(2);
-    /// The header `idempotency-key`, with entries that undo a repeated increment.
+    /// Adds the `idempotency-key` header and the entries that cancel a retried increment.
     pub const WITH_REPEATS: Self = Self(3);
-    /// Folding, writer ids that are handed on, and abridged tokens.
+    /// Adds folding, writer id handovers and abridged session tokens.
     pub const WITH_FOLDING: Self = Self(4);
-    /// Views, triggers, and the types `bcounter`, `lexcounter`, `twopset` and `pair`.
+    /// Adds views, triggers, and the types `bcounter`, `lexcounter`, `twopset` and `pair`.
     pub const WITH_PROGRAMS: Self = Self(5);
-    /// TTLs with spans, covers and generation cells, and idempotency keys with a scope.
+    /// Adds TTLs with spans, covers and generation cells, and scoped idempotency keys.
     pub const WITH_GENERATIONS: Self = Self(6);
-    /// Those of this version.
+    /// The format of this build.
     pub const OWN: Self = Self::WITH_GENERATIONS;
 
-    /// The text of a host whose replica understands these. Where there is no room it says nothing.
+    /// Appends this format as a suffix to a host string. Returns `host` unchanged if the result
+    /// would be too long.
     pub fn told_with(self, host: &str, holds_folding: bool) -> String {
         let told = format!("{host}+{}{}", self.0, if holds_folding { HOLDS_FOLDING } else { "" });
         if told.len() <= HOST_MAX_BYTES { told } else { host.to_owned() }
     }
 
-    /// Whether the replica that tells this text lets the cluster fold.
+    /// Returns whether the replica with this host string supports folding and has not disabled it.
     pub fn lets_fold(told: &str) -> bool {
         Self::last_of(told).is_some_and(|(_, formats)| formats >= Self::WITH_FOLDING)
     }
 
-    /// The host, and what its replica understands, by the text that [`Self::told_with`] made.
+    /// Splits a host string built by [`Self::told_with`] into the host name and the format.
     pub fn of_host(told: &str) -> (&str, Self) {
         let holding = told.strip_suffix(HOLDS_FOLDING).and_then(Self::last_of);
         let holding = holding.filter(|(_, formats)| *formats >= Self::WITH_PROGRAMS);
@@ -66,6 +69,6 @@ mod tests {
             assert_eq!(Formats::of_host(host), (host, Formats::default()));
         }
         let long = "x".repeat(31);
-        assert_eq!(Formats::OWN.told_with(&long, false), long, "no member takes a longer one");
+        assert_eq!(Formats::OWN.told_with(&long, false), long, "members reject longer host strings");
     }
 }

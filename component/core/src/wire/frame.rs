@@ -1,7 +1,8 @@
-//! Frames: what replicas send each other through the broker.
+//! Frames, the messages that replicas exchange through the broker.
 //!
-//! A frame begins with a version byte, the name of the cluster and the era, and has the record of the sender, its root
-//! and whether it is complete. So every frame gossips membership and lets the receiver compare states.
+//! The header holds a version byte, the cluster name, the era, and the sender's member record,
+//! state digest and bootstrap status. Every frame therefore gossips membership and lets the
+//! receiver compare states.
 
 use crate::config::is_name;
 use crate::ids::digest::Digest;
@@ -16,76 +17,79 @@ use crate::wire::roster::Roster;
 use crate::wire::tally::Tally;
 use crate::wire::writes::Writes;
 
-/// The first byte of a frame. A frame of another version is dropped, counted and reported.
+/// The wire version, which is the first byte of a frame. Frames of another version are dropped and
+/// counted in the status.
 pub const VERSION: u8 = 3;
 
-/// The most bytes of a header: version, cluster, era, record, root, log mark.
+/// The maximum size of a frame header: version, cluster, era, member record, digest and log growth.
 pub const HEADER_MAX_BYTES: usize = 340;
 
-/// A frame.
+/// A decoded message between replicas.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Frame {
-    /// When it was sent, in hours.
+    /// The hour in which the frame was sent.
     pub era: Era,
-    /// Who sent it.
+    /// The sender's member record.
     pub sender: Record,
-    /// Whether the sender has the whole database, as far as it knows.
+    /// Whether the sender has finished bootstrapping.
     pub complete: bool,
-    /// The sender's root when it sent.
+    /// The sender's state digest at the time of sending.
     pub root: Digest,
-    /// The log mark of the sender.
+    /// The sender's estimate of the broker log's growth since the last snapshot.
     pub log: LogMark,
-    /// What it says.
+    /// The content of the frame.
     pub body: Body,
 }
 
-/// The growth of the log since the last snapshot, as gossiped. The later snapshot counts, then the greater number.
+/// The gossiped growth of the broker log since the last snapshot. When two values are merged, the
+/// later snapshot wins, then the larger byte count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogMark {
-    /// When the last snapshot was begun, in milliseconds since 1970; 0: there is none.
+    /// When the last snapshot was started, in milliseconds since the Unix epoch, or 0 if there is
+    /// none.
     pub snapshot: u64,
-    /// About how many bytes were logged since: the snapshot itself and all frames for everyone.
+    /// The approximate number of bytes logged since then, including the snapshot itself.
     pub bytes: u64,
 }
 
-/// What a frame says.
+/// The content of a frame, by kind.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Body {
-    /// Only the header: lease and root.
+    /// A heartbeat. Only the header matters, with its awake period and state digest.
     Beat,
-    /// The same after a freeze: the root is outdated, and receivers ignore it.
+    /// The first heartbeat after a freeze. Its digest is stale, so receivers ignore it.
     Wake,
-    /// Writes.
+    /// A delta with new writes.
     Delta(Chunk),
-    /// A request for repair.
+    /// A repair or bootstrap request.
     Ask(Ask),
-    /// A piece of a response.
+    /// One piece of a repair response.
     Answer(Answer),
-    /// Known members, for a newcomer.
+    /// A list of members, for a bootstrapping replica or an overlay neighbour.
     Members(Roster),
-    /// To the combiner: writes for everyone, possibly none.
+    /// A possibly empty delta for the combiner to broadcast.
     Share(Chunk),
-    /// From the combiner: the shares of an interval.
+    /// The combiner's broadcast of the shares from one interval.
     Combined(Combined),
-    /// To the combiner: write a snapshot to the log.
+    /// A request for the combiner to write a snapshot to the broker log.
     SnapshotDue,
-    /// To a neighbour in an overlay. Versions without overlays drop it as broken.
+    /// A frame for an overlay neighbour. Versions without overlays drop it as malformed.
     Link(OverlayDelta),
-    /// A response to a short request for repair.
+    /// A response to a fast-path repair request.
     Near(Near),
-    /// To the sender's own inbox, with a random number: once it is back, all that was confirmed before has been received. A peer answers
-    /// it with a beat.
+    /// A probe with a random number. When it returns through the sender's own inbox, all frames
+    /// confirmed earlier have been received. A peer responds to it with another probe.
     Probe(u64),
-    /// To one replica: a writer id that it may use.
+    /// Transfers a writer id to the recipient.
     Handover(Handover),
-    /// To everyone: leases on the rights of bounded counters. Receivers ignore the root.
+    /// A broadcast of counter leases. Receivers ignore the digest in its header.
     Lease(Chunk),
-    /// To whichever replica the broker picks: the trigger with this name and id has reached its bound.
+    /// Requests that the recipient, which the broker picks, fire the trigger with this name and id.
     Fire(String, u64),
 }
 
 impl Body {
-    /// How many live entries it brings.
+    /// Returns the number of live entries that the frame carries.
     pub fn entry_count(&self) -> usize {
         match self {
             Self::Delta(chunk) | Self::Share(chunk) | Self::Lease(chunk) => chunk.entry_count(),
@@ -105,48 +109,48 @@ impl Body {
     }
 }
 
-/// The join of several shares, with new records of members.
+/// The join of several shares, with the updated member records of their senders.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Combined {
-    /// Members with new records.
+    /// The members whose records have changed.
     pub members: Roster,
-    /// Counts of writers that all replicas should know.
+    /// The packed counter totals of writers that all replicas should already know.
     pub tally: Tally,
-    /// The other writes.
+    /// The writes that are not in the packed counter delta.
     pub chunk: Chunk,
 }
 
-/// A frame on a link of an overlay.
+/// The body of a frame on an overlay link.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct OverlayDelta {
-    /// The number of this frame among those with writes on this link. A gap in the numbers is a lost frame, or a time
-    /// in which the link was not used for writes.
+    /// The link's sequence number, which advances with each frame that has writes. A gap means a
+    /// lost frame or a period in which the link carried no writes.
     pub number: u64,
-    /// The place of the sender in the spanning tree, if it has changed.
+    /// The sender's position in the spanning tree. A frame with writes omits it if it is unchanged.
     pub claim: Option<Claim>,
-    /// Writes; possibly none.
+    /// The writes, which may be empty.
     pub chunk: Brief,
 }
 
-/// The place of a replica in the spanning tree of an overlay.
+/// A replica's position in the spanning tree of an overlay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// The root of its tree.
+    /// The name of the tree's root replica.
     pub root: String,
-    /// The latest beat received from the root: a number that grows while the root is alive.
+    /// The latest heartbeat number received from the root, which increases while the root is alive.
     pub beat: u64,
     /// The distance from the root, in links.
     pub distance: u32,
-    /// Whether the receiver is its parent.
+    /// Whether the receiver is the sender's parent.
     pub is_child: bool,
 }
 
-/// Why a frame was dropped.
+/// The reason why a received frame was dropped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// It is of another cluster.
+    /// The frame belongs to another cluster.
     OtherCluster,
-    /// It cannot be decoded.
+    /// The frame is malformed or has another wire version.
     Codec(CodecError),
 }
 
@@ -157,7 +161,7 @@ impl From<CodecError> for Refused {
 }
 
 impl Frame {
-    /// The canonical encoding, for this cluster.
+    /// Returns the canonical encoding of the frame for the given cluster.
     pub fn encode(&self, cluster: &str) -> Vec<u8> {
         let mut out = self.begin(cluster);
         match &self.body {
@@ -172,7 +176,7 @@ impl Frame {
         out.into_bytes()
     }
 
-    /// The encoding without the chunk, which is to be appended.
+    /// Encodes the frame up to its chunk, which the caller must append.
     pub fn begin(&self, cluster: &str) -> Writer {
         let mut out = Writer::new();
         out.byte(VERSION);
@@ -231,7 +235,7 @@ impl Frame {
         out
     }
 
-    /// Decodes a frame of this cluster.
+    /// Decodes a whole frame. Fails if it is malformed or belongs to another cluster.
     pub fn decode(bytes: &[u8], cluster: &str) -> Result<Self, Refused> {
         let (mut frame, writes) = Self::open(bytes, cluster)?;
         match &mut frame.body {
@@ -247,8 +251,8 @@ impl Frame {
         Ok(frame)
     }
 
-    /// Decodes a frame of this cluster without its chunk, which is given separately and left empty in the frame. A
-    /// [`OverlayDelta`] is decoded completely.
+    /// Decodes a frame but leaves its chunk empty, and returns the chunk separately for incremental
+    /// decoding. An [`OverlayDelta`] is always decoded in full.
     pub fn open<'a>(bytes: &'a [u8], cluster: &str) -> Result<(Self, Writes<'a>), Refused> {
         let mut reader = Reader::new(bytes);
         match reader.byte()? {
@@ -298,12 +302,12 @@ impl Frame {
 }
 
 impl Combined {
-    /// Whether there are writes in it.
+    /// Returns whether the frame carries any writes.
     pub fn has_writes(&self) -> bool {
         !self.tally.is_empty() || !self.chunk.is_empty()
     }
 
-    /// Appends all of it, in a frame of this era.
+    /// Appends the whole body for a frame of the given era.
     pub fn write(&self, era: Era, out: &mut Writer) {
         self.write_head(out);
         self.write_chunk(era, out);
@@ -322,7 +326,7 @@ impl Combined {
         }
     }
 
-    /// Reads all but the chunk, as [`Frame::open`] does.
+    /// Decodes everything except the chunk, which [`Frame::open`] returns separately.
     fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
         let members = Roster::from_bytes(reader.bytes()?)?;
         let tally = Tally::read(&mut Reader::new(reader.bytes()?))?;

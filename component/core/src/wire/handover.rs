@@ -1,32 +1,35 @@
-//! A writer id on its way from a replica that has left to a successor (see `replica/node/writer_id.rs`).
+//! The message that transfers a writer id from a departing replica to a successor. See
+//! `replica/node/writer_id.rs`.
 
 use std::collections::BTreeSet;
 
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::structures::codec::{CodecError, Reader, Writer};
 
-/// The right to go on writing under an id.
+/// Grants the recipient the exclusive right to continue writing under a writer id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Handover {
-    /// The incarnation of the receiver: a later one of the same name may be delivered the frame again.
+    /// The recipient's incarnation. The frame may be redelivered to a later incarnation, which must
+    /// ignore it.
     pub to: u64,
-    /// Random, so that a repeated frame can be told from a later handover of the same id.
+    /// A random number that distinguishes a duplicate frame from a later handover of the same id.
     pub number: u64,
-    /// The last dot that was made.
+    /// The last dot created under the id.
     pub last: Dot,
-    /// Hashes of the counters in which it has or had a total. To begin again there takes a restart marker.
+    /// The hashes of the counters in which the writer has or had a total. Starting a new total in
+    /// one of them requires a restart marker.
     pub counters: BTreeSet<u32>,
 }
 
 impl Handover {
-    /// Appends it.
+    /// Appends the encoding of the handover.
     pub fn write(&self, out: &mut Writer) {
         out.wide(self.last.writer.0);
         [self.last.seq.0, self.to, self.number].into_iter().for_each(|number| out.number(number));
         self.counters.iter().for_each(|hash| out.number((*hash).into()));
     }
 
-    /// Reads one, to the end of the reader.
+    /// Decodes a handover from the rest of `reader`.
     pub fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
         let last = Dot { writer: WriterId(reader.wide()?), seq: Seq(reader.number()?) };
         let (to, number, mut counters) = (reader.number()?, reader.number()?, BTreeSet::new());

@@ -1,4 +1,4 @@
-//! The record of a replica, as it gossips it, and as others know it.
+//! Member records: the information that a replica gossips about itself, and its encoding.
 
 use std::rc::Rc;
 
@@ -10,24 +10,24 @@ use crate::time::Timestamp;
 /// The record that a replica gossips about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Its name.
+    /// The replica's name.
     pub name: String,
-    /// Which of its lives.
+    /// The replica's incarnation number, which increases with each restart.
     pub incarnation: u64,
-    /// It has said farewell in this life.
+    /// Whether this incarnation has shut down gracefully.
     pub left: bool,
-    /// Until when it is awake.
+    /// The end of the replica's awake period.
     pub awake_until: Timestamp,
-    /// Kind of host.
+    /// The kind of host, with the member format as a suffix.
     pub host: Rc<str>,
-    /// Region.
+    /// The region in which the replica runs.
     pub region: Rc<str>,
-    /// Zone.
+    /// The availability zone in which the replica runs.
     pub zone: Rc<str>,
 }
 
 impl Record {
-    /// Appends the record, in a frame of this era.
+    /// Appends the encoding of the record for a frame of the given era.
     pub fn write(&self, era: Era, out: &mut Writer) {
         out.text(&self.name);
         out.number(way(era.start().0, self.incarnation));
@@ -38,7 +38,7 @@ impl Record {
         out.text(&self.zone);
     }
 
-    /// Reads a record; texts are within the bounds of the configuration.
+    /// Decodes a record, and checks its strings against the same limits as the configuration.
     pub fn read(era: Era, reader: &mut Reader<'_>) -> Result<Self, CodecError> {
         let name = checked_name(reader.bytes()?)?.to_owned();
         let incarnation = end(era.start().0, reader.number()?);
@@ -53,34 +53,34 @@ impl Record {
         })
     }
 
-    /// The same as others know it. `complete`: whether it is complete.
+    /// Returns a borrowed view of the record with the given bootstrap status.
     pub fn member(&self, complete: bool) -> Member<'_> {
         let Self { name: _, incarnation, left, awake_until, host, region, zone } = self;
         Member { incarnation: *incarnation, left: *left, awake_until: *awake_until, complete, host, region, zone }
     }
 }
 
-/// A member as this replica knows it.
+/// A borrowed view of a member's record and bootstrap status, without its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Member<'a> {
-    /// Which of its lives.
+    /// The member's incarnation number, which increases with each restart.
     pub incarnation: u64,
-    /// It has said farewell in this life.
+    /// Whether this incarnation has shut down gracefully.
     pub left: bool,
-    /// Until when it is awake.
+    /// The end of the member's awake period.
     pub awake_until: Timestamp,
-    /// Whether it was complete when last heard.
+    /// Whether the member had finished bootstrapping, as last reported.
     pub complete: bool,
-    /// Kind of host.
+    /// The kind of host, with the member format as a suffix.
     pub host: &'a str,
-    /// Region.
+    /// The region in which the member runs.
     pub region: &'a str,
-    /// Zone.
+    /// The availability zone in which the member runs.
     pub zone: &'a str,
 }
 
 impl Member<'_> {
-    /// Its own record.
+    /// Converts the view to an owned record with the given name.
     pub fn record(&self, name: &str) -> Record {
         Record {
             name: name.to_owned(),
@@ -93,13 +93,14 @@ impl Member<'_> {
         }
     }
 
-    /// The order of the join: a later incarnation, then a farewell, then a longer lease.
+    /// Returns the key by which records are merged. A later incarnation wins, then a leave message,
+    /// then a later end of the awake period.
     pub fn order(&self) -> (u64, bool, Timestamp) {
         (self.incarnation, self.left, self.awake_until)
     }
 }
 
-/// A name as it stands in a frame.
+/// Validates a member name from a frame.
 fn checked_name(bytes: &[u8]) -> Result<&str, CodecError> {
     let name = is_name(bytes).then(|| str::from_utf8(bytes).ok()).flatten();
     name.ok_or(CodecError::Broken("invalid member name"))
@@ -111,13 +112,13 @@ pub(super) fn read_word<'a>(reader: &mut Reader<'a>) -> Result<&'a str, CodecErr
     if word.len() <= 32 { Ok(word) } else { Err(CodecError::Broken("invalid member host, region or zone")) }
 }
 
-/// The difference of two numbers, modulo 2^64, in zigzag encoding.
+/// Returns the zigzag encoding of `to - from`, modulo 2^64.
 pub(super) fn way(from: u64, to: u64) -> u64 {
     let way = to.wrapping_sub(from) as i64;
     ((way << 1) ^ (way >> 63)) as u64
 }
 
-/// The number at this difference.
+/// Adds a zigzag-encoded difference to `from`. This is the inverse of `zigzag_diff`.
 pub(super) fn end(from: u64, way: u64) -> u64 {
     from.wrapping_add((way >> 1) ^ (way & 1).wrapping_neg())
 }

@@ -1,4 +1,4 @@
-//! Requests for repair, and responses.
+//! The messages of the repair protocol and their encodings.
 
 use crate::ids::dot::{Dot, Era, Seq, WriterId};
 use crate::ids::intervals::DotSet;
@@ -11,122 +11,133 @@ use crate::wire::chunk::{Chunk, read_dot_set, write_dots};
 use crate::wire::formats::Formats;
 use crate::wire::words::{Layout, Words};
 
-/// How far in the future the time in a request is. Earlier versions answer only before this time by their own clock, so
-/// a day makes them answer whatever the clocks say.
+/// The offset added to the send time in a repair request. Older versions treat that time as a
+/// deadline on their own clock, so adding a day makes them respond despite any skew.
 pub const ASK_AHEAD_MS: u64 = 24 * 3_600_000;
-/// Earlier versions set it at most 16 s ahead. Such a request does not show the clock of the sender.
+/// Older versions set the time at most 16 s ahead. A time within this distance of now is taken to
+/// come from one, and does not reveal the sender's clock.
 const ASK_AHEAD_EARLIER_MS: u64 = 600_000;
 
-/// A request for repair. The answering side keeps no state about it.
+/// A repair request. The responder keeps no state for it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Ask {
-    /// Identifies the session of the sender; repeated in the response.
+    /// The requester's session id, which the response echoes.
     pub session: u64,
-    /// The most bytes of the response; one frame is always allowed.
+    /// The maximum size of the response in bytes. One frame is always allowed.
     pub budget_bytes: u32,
-    /// The time of sending, by the clock of the sender, plus [`ASK_AHEAD_MS`]. When the request expires is a duration
-    /// that only the broker is told, since clocks differ.
+    /// The send time on the sender's clock plus [`ASK_AHEAD_MS`]. The request's real expiry is a
+    /// broker TTL, since clocks differ.
     pub until_ms: u64,
-    /// What is asked for.
+    /// The data that is requested.
     pub want: Want,
 }
 
-/// What a request for repair asks for.
+/// Specifies which entries a repair request is for.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Want {
-    /// Everything in these ranges.
+    /// All entries in the given ranges.
     All {
-        /// The ranges.
+        /// The ranges of dots to send.
         ranges: Ranges,
-        /// Whether the members are wanted too.
+        /// Whether to send the member list too.
         members: bool,
     },
-    /// What the state behind this sketch lacks.
+    /// The entries that the requester lacks according to a sketch of its state.
     Sketched {
-        /// A sketch of the state of the sender, without its gaps.
+        /// A sketch of the requester's state, excluding its gaps.
         sketch: Sketch,
-        /// The gaps of the sender.
+        /// The known gaps in the requester's causal context.
         gaps: DotSet,
     },
-    /// What the state described lacks in this range.
+    /// The entries in a range that the requester lacks according to an exact description.
     Described {
-        /// The range.
+        /// The range of dots that is described.
         range: Range,
-        /// The description.
+        /// The requester's seen and live dots in the range.
         description: Description,
     },
-    /// These gaps of the sender, if it lacks nothing else. Versions without this and the next one drop them as broken;
-    /// without a response the sender repeats the request as [`Self::Sketched`].
+    /// Fast path: the listed gaps, provided that the requester lacks nothing else.
+    ///
+    /// Older versions drop fast-path requests as malformed. After a timeout, the requester retries
+    /// with [`Self::Sketched`].
     Missed(Words),
-    /// What the state behind this sketch lacks, if that is little. The state has no gaps.
+    /// Fast path: the few entries that a requester without gaps lacks, according to a sketch of
+    /// short dots.
     Near {
-        /// The layout of the words in the sketch.
+        /// The bit layout of the short dots in the sketch.
         layout: Layout,
-        /// The sketch.
+        /// A sketch of the requester's state.
         sketch: Sketch,
     },
 }
 
-/// A piece of a response.
+/// One piece of a repair response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Answer {
-    /// The asker's session.
+    /// The session id from the request.
     pub session: u64,
-    /// The range that it covers.
+    /// The range of dots that this piece covers.
     pub covers: Range,
     /// Whether this is the last piece. Ranges that were not covered must be requested again.
     pub last: bool,
     /// Whether the sketch was too small for the difference: a description is needed.
     pub undecoded: bool,
-    /// The number of live entries on the answering side, as a measure of progress.
+    /// The number of live entries in the responder's store, used to show progress.
     pub entries: u64,
-    /// Where to split the rest, to request it from several peers at once.
+    /// The dots at which to split the remaining ranges, in order to request them from several peers
+    /// in parallel.
     pub outline: Vec<Dot>,
     /// The missing writes in the range.
     pub chunk: Chunk,
 }
 
-/// A response to [`Want::Missed`] or [`Want::Near`]: all missing writes, or none.
+/// A response to [`Want::Missed`] or [`Want::Near`]. It holds either all missing writes or none.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Near {
-    /// The asker's session.
+    /// The session id from the request.
     pub session: u64,
-    /// The content.
+    /// The missing writes, or the signal to fall back to a full request.
     pub said: Said,
 }
 
-/// The content of such a response.
+/// The result of a fast-path repair request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Said {
-    /// The difference is uncertain, or too large for a frame: use [`Want::Sketched`].
+    /// The difference could not be verified or does not fit in a frame. The requester should retry
+    /// with [`Want::Sketched`].
     Unclear,
-    /// The missing writes, with dots numbered in the order of the request as if one writer had made them.
+    /// The requested writes. Each dot is replaced by its index in the request, under a single
+    /// placeholder writer.
     Missed(Brief),
-    /// What the sender of the request lacks.
+    /// The difference that the responder decoded from the sketch.
     Lacking {
-        /// Dots that are live there, and were removed here.
+        /// The dots that are live on the requester but removed on the responder.
         gone: Words,
-        /// Dots that were not seen there.
+        /// The writes that the requester has not seen.
         chunk: Brief,
     },
 }
 
-/// A description of the state in a range.
+/// An exact description of a replica's state in a range of dots, without payloads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Description {
-    /// The dots seen.
+    /// The causal context within the range.
     pub seen: DotSet,
-    /// The dots of them that are live.
+    /// The dots in `seen` that are live.
     pub live: DotSet,
 }
 
 impl Ask {
-    /// How far the clock of the sender is ahead of this one, in milliseconds, less the delay of the request; negative:
-    /// it is behind. `None`: its version does not show that. `formats`: what the sender understands.
+    /// Returns how many milliseconds the sender's clock is ahead of ours, minus the request's
+    /// delay. The result is negative if it is behind.
+    ///
+    /// Returns `None` if the sender, whose member format is `formats`, is too old to report its
+    /// clock.
     pub fn clock_ahead_ms(&self, now: Timestamp, formats: Formats) -> Option<i64> {
         let until = Timestamp(self.until_ms);
         let is_near = until.since_ms(now).max(now.since_ms(until)) <= ASK_AHEAD_EARLIER_MS;
-        // Of a later version, whose clock is a day behind, that is the right time.
+        // Check the format too: a newer sender whose clock is a day behind also sends a time close
+        // to now.
         if is_near && formats < Formats::WITH_ENDS {
             return None;
         }
@@ -208,7 +219,7 @@ impl Ask {
 }
 
 impl Answer {
-    /// A response of a single piece, without its chunk.
+    /// Creates a single-piece response that covers all dots and has an empty chunk.
     pub fn of_all(session: u64) -> Self {
         let (outline, chunk) = (Vec::new(), Chunk::default());
         Self { session, covers: Range::ALL, last: true, undecoded: false, entries: 0, outline, chunk }
@@ -224,7 +235,7 @@ impl Answer {
         self.outline.iter().for_each(|dot| write_dot(out, *dot));
     }
 
-    /// Reads all but the chunk, as [`super::frame::Frame::open`] does.
+    /// Decodes everything except the chunk, which [`super::frame::Frame::open`] returns separately.
     pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
         let session = reader.number()?;
         let covers = read_range(reader)?;

@@ -1,30 +1,35 @@
-//! Lists of members in frames. A newcomer of a large cluster receives thousands, so fields that many share are sent
-//! once, and a list stays encoded: nobody needs all of its members at once.
+//! The encoding of member lists.
+//!
+//! A replica that joins a large cluster receives thousands of records. Fields that many members
+//! share are therefore sent once, and a list stays encoded in memory and is decoded during
+//! iteration.
 
 use crate::config::is_name;
 use crate::structures::codec::{CodecError, Reader, Writer};
 use crate::time::Timestamp;
 use crate::wire::record::{Member, Record, end, read_word, way};
 
-/// A list of members.
+/// An encoded list of members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
-    /// Each member is encoded as the number of its shared fields, or [`NEW`] and these fields; then its name; then the
-    /// differences of incarnation and lease from the member before.
+    /// Each member is encoded as the index of its shared fields (or [`NEW`] and the fields
+    /// themselves), then its name, then its incarnation and awake period as differences from the
+    /// previous member.
     bytes: Vec<u8>,
 }
 
-const READ: &str = "it was written here, or read to its end";
+const READ: &str = "the list was encoded locally or validated";
 
-/// Marks fields that were not sent before.
+/// Marks shared fields that follow inline because they have no index yet.
 const NEW: u8 = u8::MAX;
-/// The most shared fields with a number. Later ones are repeated for each member.
+/// The maximum number of indexed sets of shared fields. Further sets are repeated for each member.
 const PLACES_MAX: usize = NEW as usize;
-/// The most bytes of a member: number and two flags, three words and a name with their lengths, and two numbers.
+/// The maximum encoded size of a member: an index and two flags, three labels and a name with their
+/// lengths, and two numbers.
 const MEMBER_MAX_BYTES: usize = 3 + 3 * 33 + 65 + 2 * 9;
 
 impl Roster {
-    /// Takes members from the front, as many as certainly fit.
+    /// Encodes members from the iterator for as long as another is certain to fit in `fill_bytes`.
     pub fn fill<'a>(members: &mut impl Iterator<Item = (&'a str, Member<'a>)>, fill_bytes: usize) -> Self {
         let (mut before, mut out) = (Before::default(), Writer::new());
         while out.len() + MEMBER_MAX_BYTES <= fill_bytes
@@ -35,18 +40,18 @@ impl Roster {
         Self { bytes: out.into_bytes() }
     }
 
-    /// These members, each with whether it is complete.
+    /// Encodes all given records, each paired with its `complete` flag.
     pub fn of<'a>(records: impl IntoIterator<Item = &'a (Record, bool)>) -> Self {
         let members = records.into_iter().map(|(record, complete)| (&*record.name, record.member(*complete)));
         Self::fill(&mut members.into_iter(), usize::MAX)
     }
 
-    /// Whether nobody is in it.
+    /// Returns whether the list has no members.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
-    /// The members with their names, in the order of the list.
+    /// Decodes the members and their names in list order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, Member<'_>)> + '_ {
         let (mut before, mut reader) = (Before::default(), Reader::new(&self.bytes));
         std::iter::from_fn(move || {
@@ -55,12 +60,12 @@ impl Roster {
         })
     }
 
-    /// Its encoding.
+    /// Returns the encoded list.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// The list that these bytes are.
+    /// Validates and copies an encoded list.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, CodecError> {
         let (mut before, mut reader) = (Before::default(), Reader::new(bytes));
         while !reader.is_empty() {
@@ -73,10 +78,10 @@ impl Roster {
     }
 }
 
-/// The context of a member: those before it.
+/// The state that encoding or decoding a member takes from the preceding members.
 #[derive(Default)]
 struct Before<'a> {
-    /// Their shared fields: members without times.
+    /// The indexed sets of shared fields, stored as members with zeroed times.
     common: Vec<Member<'a>>,
     incarnation: u64,
     awake_until: u64,
@@ -101,7 +106,7 @@ impl<'a> Before<'a> {
         (self.incarnation, self.awake_until) = (member.incarnation, member.awake_until.0);
     }
 
-    /// The next member. Its name is yet to be checked.
+    /// Decodes the next member. The caller must validate its name.
     fn read(&mut self, reader: &mut Reader<'a>) -> Result<(&'a [u8], Member<'a>), CodecError> {
         let common = match reader.byte()? {
             NEW => {
@@ -142,18 +147,19 @@ mod tests {
         #[test]
         fn a_way_leads_where_it_should(from: u64, to: u64, length in 0..1_000_u64) {
             prop_assert_eq!(end(from, way(from, to)), to);
-            prop_assert_eq!(way(from, end(from, to)), to, "there is one way");
+            prop_assert_eq!(way(from, end(from, to)), to, "the encoding is canonical");
             prop_assert!(way(from, from.wrapping_sub(length)) <= 2 * length);
         }
     }
 
-    /// More than have places, each of two members, and with the longest of all words.
+    /// Uses more sets of shared fields than can be indexed, each for two members, with strings of
+    /// maximum length.
     #[test]
     fn what_has_no_place_stands_with_each_member() {
         let zones: Vec<String> = (0..2 * (PLACES_MAX + 10)).map(|number| format!("{:032}", number / 2)).collect();
         let name = "n".repeat(64);
         let members = zones.iter().enumerate().map(|(number, zone)| {
-            // As far from the last as can be.
+            // Alternate the times to get the largest possible differences.
             let time = if number % 2 == 0 { 0 } else { u64::MAX / 2 };
             let (left, complete) = (false, true);
             let member = Member {

@@ -1,9 +1,10 @@
-//! Tallies: the latest counts of many writers, a few bits each, for replicas that know these writers. Most of a
-//! combined frame is a tally where many replicas count.
+//! Packed counter deltas: the latest counter totals of many writers at a few bits each, for
+//! receivers that already know the writers. They make up most of a combined frame when many
+//! replicas increment counters.
 //!
-//! A writer is identified by the shortest head of its id that is unique among the writers that the sender knows. The
-//! receiver may know others, so a check over the full ids shows whether all were resolved correctly. Heads ascend, and
-//! their differences are encoded.
+//! A writer is identified by the shortest prefix of its id that is unique among the writers that
+//! the sender knows. The receiver may know other writers, so a checksum over the full ids verifies
+//! the resolution. Prefixes are sorted and delta-encoded.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -15,55 +16,56 @@ use crate::values::cell::{Cell, DataType};
 use crate::values::payload::total;
 use crate::wire::chunk::{Chunk, ChunkPart, read_cell, write_cell};
 
-/// The latest counts of many writers.
+/// A packed counter delta, which holds the latest counter totals of many writers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// The counters, at most [`CELLS_MAX`].
+    /// The counter cells that the totals refer to, at most [`CELLS_MAX`].
     pub cells: Vec<Cell>,
-    /// The writers, by the length of their heads.
+    /// The totals, grouped by the era and prefix length of their writers.
     pub groups: Vec<Group>,
 }
 
-/// Writers with heads of the same length.
+/// The totals of writers that share an era and a prefix length.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
-    /// Their era.
+    /// The era of all writers in the group.
     pub era: Era,
-    /// The length of a head in bits: 1 to 32.
+    /// The length of each writer prefix in bits, from 1 to 32.
     pub head_bits: u8,
-    /// Whether a count covers also the dots between its two, as removed.
+    /// Whether each total also removes all dots between the entry that it replaces and its own.
     pub is_whole: bool,
-    /// Over the full ids; see [`check_of`].
+    /// The checksum over the full writer ids. See [`check_of`].
     pub check: u32,
-    /// The first random bits of each id, strictly ascending.
+    /// The leading random bits of each writer id, in strictly ascending order.
     pub heads: Vec<u32>,
-    /// Their counts.
+    /// The total of each writer, in the order of `prefixes`.
     pub counts: Vec<Count>,
     columns: Columns,
 }
 
-/// The newest entry of a writer in a counter. Small, since a frame may have very many.
+/// A writer's newest entry in a counter. The fields are narrow because a frame may hold very many.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Count {
-    /// The total of the writer.
+    /// The writer's total in the counter.
     pub total: i32,
     /// The sequence number of the entry.
     pub seq: u16,
-    /// The distance to the sequence number of the entry that it replaces; 0: none.
+    /// The distance back to the sequence number of the replaced entry, or 0 if there is none.
     pub reach: u8,
-    /// The counter's index in the tally.
+    /// The index of the counter in the delta's `cells`.
     pub cell: u8,
 }
 
-/// The most counters of a tally.
+/// The maximum number of counters in a packed delta.
 pub const CELLS_MAX: usize = 1 << u8::BITS;
-/// Fewer writers than this stay in the chunk: a group takes some 25 bytes besides them.
+/// The minimum number of writers worth packing, since a group has about 25 bytes of overhead.
 const GROUP_MIN: usize = 2;
 
-/// The most bytes of a count: 32 bits of step and total each, 16 of sequence number, 8 of the rest each, and a little more of each.
+/// The maximum size of a packed total: 32 bits each for prefix gap and total, 16 for the sequence
+/// number, 8 each for the other two fields, plus coding overhead.
 pub const COUNT_BYTES: usize = 13;
 
-/// The encodings of the columns of a group.
+/// The Rice coding parameters for each column of a group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Columns {
     step: Column,
@@ -73,30 +75,30 @@ struct Columns {
     cell: Column,
 }
 
-/// The first bits of an id's random part.
+/// Returns the first `bits` bits of a writer id's random part.
 pub fn head_of(writer: WriterId, bits: u8) -> u32 {
     (writer.0 >> 64) as u32 >> (u32::BITS - u32::from(bits))
 }
 
-/// Adds a writer to the check of a group: the sum of the last bits of the ids.
+/// Adds a writer to a group's checksum, which is the wrapping sum of the low 32 bits of the ids.
 pub fn check_of(others: u32, writer: WriterId) -> u32 {
     others.wrapping_add(writer.0 as u32)
 }
 
 impl Count {
-    /// The first and the last sequence number that it covers.
+    /// Returns the first and last sequence number that this total covers.
     pub fn span(self) -> (u64, u64) {
         (u64::from(self.seq) - u64::from(self.reach), self.seq.into())
     }
 
-    /// The difference between total and sequence number, modulo 2^32. It is the same for all writers that count one
-    /// thing in steps of one.
+    /// Returns the total minus the sequence number, modulo 2^32. This compresses well, since it is
+    /// equal for all writers that increment one counter by one.
     fn ahead(&self) -> u32 {
         (self.total as u32).wrapping_sub(self.seq.into())
     }
 }
 
-/// A part of a chunk that fits a tally, and the least length of the head.
+/// A chunk part that can be packed, with the minimum prefix length for its writer.
 struct Told {
     writer: WriterId,
     bits: u8,
@@ -105,18 +107,20 @@ struct Told {
 }
 
 impl Tally {
-    /// Whether it has no count.
+    /// Returns whether the delta holds no totals.
     pub fn is_empty(&self) -> bool {
         self.groups.is_empty()
     }
 
-    /// How many live entries it brings.
+    /// Returns the number of totals, each of which is one live entry.
     pub fn entry_count(&self) -> usize {
         self.groups.iter().map(|group| group.counts.len()).sum()
     }
 
-    /// Moves what fits a tally out of a chunk. `head_bits` gives the length of the head that makes a writer unique in
-    /// its era; `None`: it stays in the chunk.
+    /// Moves the packable counter totals out of `chunk` into a packed delta.
+    ///
+    /// `prefix_bits` returns the prefix length that makes a writer unique in its era, or `None` to
+    /// leave the writer in the chunk.
     pub fn take(chunk: &mut Chunk, head_bits: impl Fn(WriterId) -> Option<u32>) -> Self {
         let mut cells: Vec<u32> = Vec::new();
         let mut told = Vec::new();
@@ -124,7 +128,8 @@ impl Tally {
             if let Some((is_whole, cell, count)) = count_of(chunk, part)
                 && let Some(bits @ 1..=u32::BITS) = head_bits(part.writer)
             {
-                // The first counters, as many as fit.
+                // Index the counters in order of appearance. Totals of counters beyond `CELLS_MAX`
+                // stay in the chunk.
                 let number = cells.iter().position(|other| *other == cell).unwrap_or(cells.len());
                 let Ok(number) = u8::try_from(number) else { continue };
                 if usize::from(number) == cells.len() {
@@ -153,13 +158,13 @@ impl Tally {
         if !taken.is_empty() {
             tally.cells = cells.iter().map(|cell| chunk.cells[*cell as usize].clone()).collect();
             let mut at = 0..;
-            chunk.parts.retain(|_| !taken.contains(&at.next().expect("it has no end")));
+            chunk.parts.retain(|_| !taken.contains(&at.next().expect("the range is unbounded")));
             chunk.put_cells_in_order();
         }
         tally
     }
 
-    /// Appends what [`Self::read`] reads.
+    /// Appends the encoding that [`Self::read`] decodes.
     pub fn write(&self, out: &mut Writer) {
         if self.is_empty() {
             return;
@@ -175,7 +180,7 @@ impl Tally {
         self.groups.iter().for_each(|group| group.write(out));
     }
 
-    /// Reads to the end; whatever breaks a bound is refused.
+    /// Decodes a packed delta from the rest of `reader`. Fails if it violates a limit.
     pub fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
         if reader.is_empty() {
             return Ok(Self::default());
@@ -206,20 +211,21 @@ impl Tally {
     }
 }
 
-/// The length of the common prefix of two names, in bytes. At least one character of the name is left.
+/// Returns the length in bytes of the common prefix of two names, leaving at least one character of
+/// `name`.
 fn alike(last: &str, name: &str) -> usize {
     let pairs = name.char_indices().zip(last.chars());
     let own = pairs.take_while(|((_, a), b)| a == b).map(|((at, a), _)| at + a.len_utf8()).last().unwrap_or(0);
     own.min(name.char_indices().next_back().map_or(0, |(at, _)| at))
 }
 
-/// Whether a part of a chunk fits a tally.
+/// Returns whether a chunk part is a single counter total that can be packed.
 pub fn can_tell(chunk: &Chunk, part: &ChunkPart) -> bool {
     count_of(chunk, part).is_some()
 }
 
-/// The count in a part, if it is a single one: whether it covers all dots in its span, the number of its cell in the
-/// chunk, and the count itself, yet without writer and counter.
+/// Converts a chunk part that holds a single counter total. Returns whether the part covers every
+/// dot in its span, the index of its cell in the chunk, and the total with its `cell` field unset.
 fn count_of(chunk: &Chunk, part: &ChunkPart) -> Option<(bool, u32, Count)> {
     let [entry] = &part.entries[..] else { return None };
     let leaf = chunk.cells[entry.cell as usize].leaf;
@@ -235,11 +241,12 @@ fn count_of(chunk: &Chunk, part: &ChunkPart) -> Option<(bool, u32, Count)> {
     let total = i32::try_from(total::amount(leaf, &entry.payload)).ok()?;
     let seq = u16::try_from(entry.seq).ok()?;
     let reach = u8::try_from(entry.seq - first).ok()?;
-    // Adjacent dots have a single encoding.
+    // Clear the flag if no dots lie between the two entries, so that the encoding is canonical.
     Some((is_whole && reach > 1, entry.cell, Count { total, seq, reach, ..Count::default() }))
 }
 
-/// The best length of heads for most of these writers; the others form another group.
+/// Returns the prefix length with the smallest estimated size. Writers that need longer prefixes go
+/// into another group.
 fn cheapest_bits(told: &[&(usize, Told)]) -> u8 {
     let mut of_bits = [0_usize; u32::BITS as usize + 1];
     told.iter().for_each(|(_, told)| of_bits[usize::from(told.bits)] += 1);
@@ -247,15 +254,16 @@ fn cheapest_bits(told: &[&(usize, Told)]) -> u8 {
     let cost = |(bits, count): (usize, &usize)| {
         named += count;
         let others = told.len() - named;
-        // Estimated bits: twice as many for each of the others, and the size of another group.
+        // Estimate 48 bits for each writer that needs a longer prefix, and 200 bits for the extra
+        // group.
         (named * bits + if others > 0 { others * 48 + 200 } else { 0 }, bits)
     };
-    let (_, bits) = of_bits.iter().enumerate().map(cost).skip(1).min().expect("there are lengths");
+    let (_, bits) = of_bits.iter().enumerate().map(cost).skip(1).min().expect("the histogram is not empty");
     bits as u8
 }
 
 impl Group {
-    /// `told` ascends by writer.
+    /// Builds a group from `candidates`, which must be sorted by writer.
     fn of<'a>(head_bits: u8, told: impl Iterator<Item = &'a Told> + Clone) -> Self {
         let first = told.clone().next().expect("no group is empty");
         let (era, is_whole) = (first.writer.era(), first.is_whole);
@@ -296,9 +304,10 @@ impl Group {
         bits.into_bytes()
     }
 
-    /// The counts, in runs of the same counter.
+    /// Returns the totals in consecutive runs that belong to the same counter.
     pub fn by_cell(&self) -> impl Iterator<Item = &[Count]> {
-        // Nearly always there is one counter, which the column shows.
+        // Fast path: the cell column is nearly always constant, which makes the whole group one
+        // run.
         let of_one = self.columns.cell.only().map(|_| &self.counts[..]);
         let others = if of_one.is_some() { &[] } else { &self.counts[..] };
         of_one.into_iter().chain(others.chunk_by(|a, b| a.cell == b.cell))
@@ -317,14 +326,15 @@ impl Group {
         let bytes = reader.bytes()?;
         let count = usize::try_from(count).ok().filter(|count| (1..=counts_max(bytes.len())).contains(count));
         let count = count.ok_or(CodecError::Broken("invalid length of a packed counter delta"))?;
-        // Constant columns, as the last two nearly always are, are filled in first. The casts hold, or nothing of this is used.
+        // Prefill the `reach` and `cell` columns, which are nearly always constant. If a cast
+        // truncates, validation below rejects the group.
         let [reach, cell] = [columns.reach, columns.cell].map(|column| column.only().unwrap_or_default() as u8);
         let (mut heads, mut counts) = (vec![0; count], vec![Count { reach, cell, ..Count::default() }; count]);
         let mut bits = BitReader::new(bytes);
-        // Sums of 32-bit numbers do not overflow 64 bits, so the last head shows whether all are in bounds.
+        // Sums of 32-bit gaps cannot overflow 64 bits, so checking the last prefix bounds them all.
         let end = bits.column(columns.step, &mut heads, 0_u64, |next, head, step| {
             let this = next + u64::from(step);
-            // The cast holds, or nothing of this is used.
+            // If this cast truncates, validation below rejects the group.
             *head = this as u32;
             this + 1
         });
@@ -366,13 +376,14 @@ impl Group {
     }
 }
 
-/// The most counts accepted in so many bytes: two bits each, and some more. Ids are random, so real counts take more; a
-/// frame with less is hostile, and would make its receiver allocate.
+/// Returns the maximum number of totals accepted in `bytes`: one per two bits, plus a margin.
+/// Random ids cannot be packed more densely, so a denser frame is an attempt to make the receiver
+/// allocate.
 fn counts_max(bytes: usize) -> usize {
     4 * bytes + 64
 }
 
-/// The gaps between ascending heads.
+/// Returns the gaps between ascending prefixes.
 fn steps(heads: &[u32]) -> impl Iterator<Item = u32> + '_ {
     let mut next = 0_u32;
     heads.iter().map(move |head| {

@@ -1,45 +1,49 @@
-//! Dots in a few bytes each, for replicas that know nearly the same writers.
+//! Short dots: dots encoded in a few bytes each, for replicas that know nearly the same writers.
 //!
-//! A word has the sequence number of a dot and a *tag* for its writer: a hash of the id. Tags can collide, or be
-//! unknown to the reader, so a list of words has a check over the full ids.
+//! A short dot is one word that holds the sequence number and a *tag*, a hash of the writer id.
+//! Tags can collide or be unknown to the receiver, so a list of short dots carries a checksum over
+//! the full ids.
 
 use crate::ids::digest::mix;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::structures::codec::{CodecError, Reader, Writer};
 use crate::wire::brief::check_of;
 
-/// The most bits of a number: [`crate::wire::chunk::SEQ_END`].
+/// The maximum number of bits in a sequence number. See [`crate::wire::chunk::SEQ_END`].
 const SEQ_BITS_MAX: u32 = 36;
-/// Few, but the first dots of a writer soon have followers.
+/// The minimum number of bits for a sequence number, which leaves room for a new writer's next
+/// dots.
 const SEQ_BITS_MIN: u32 = 8;
 const TAG_BITS_MAX: u32 = 27;
-/// With 1,000 writers, some two share a tag of so many bits in 4 of 10 states, but one of 20 given writers does in 1 of 50.
+/// The minimum number of bits in a tag. With 1,000 writers, some two tags collide in 40 % of
+/// states, but one of 20 given writers is affected in only 2 %.
 const TAG_BITS_MIN: u32 = 20;
 
-/// The bits of sequence number and tag in a word. One more bit marks the greatest sequence number seen of a writer, its
-/// *tail*.
+/// The number of bits for the sequence number and the writer tag in a short dot. One more bit marks
+/// a *tail*, the highest sequence number seen from a writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
     seq_bits: u32,
     tag_bits: u32,
 }
 
-/// What a word says.
+/// The decoded fields of a short dot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Item {
-    /// The tag of the writer.
+    /// The hash of the writer id.
     pub tag: u32,
-    /// Whether it is a tail, and not a live dot.
+    /// Whether this is the writer's highest seen sequence number rather than a live dot.
     pub is_tail: bool,
-    /// The dot's number.
+    /// The dot's sequence number.
     pub seq: u64,
 }
 
 impl Layout {
-    /// Has room for any dot.
+    /// The widest layout, which can hold any dot.
     pub const WIDE: Self = Self { seq_bits: SEQ_BITS_MAX, tag_bits: TAG_BITS_MAX };
 
-    /// The shortest layout with so many bits for sequence numbers. `None`: that is out of bounds.
+    /// Returns the shortest layout with `seq_bits` bits for sequence numbers, or `None` if
+    /// `seq_bits` is out of range.
     pub fn of_bits(seq_bits: u8) -> Option<Self> {
         let seq_bits = u32::from(seq_bits);
         let bytes = (seq_bits + 1 + TAG_BITS_MIN).div_ceil(8);
@@ -47,72 +51,74 @@ impl Layout {
         (1..=SEQ_BITS_MAX).contains(&seq_bits).then_some(Self { seq_bits, tag_bits })
     }
 
-    /// For sequence numbers up to at least twice this one, since the other side may have seen more.
+    /// Returns a layout for sequence numbers up to at least twice `greatest`, since the peer may
+    /// have seen more.
     pub fn for_seqs_to(greatest: u64) -> Self {
         let bits = (u64::BITS - greatest.leading_zeros() + 1).max(SEQ_BITS_MIN);
         let bytes = (bits + 1 + TAG_BITS_MIN).div_ceil(8);
         Self::of_bits((8 * bytes - 1 - TAG_BITS_MIN).min(SEQ_BITS_MAX) as u8).expect("the bits are within the bounds")
     }
 
-    /// Whether there is room for this number.
+    /// Returns whether the sequence number fits in this layout.
     pub fn has_room_for(self, seq: u64) -> bool {
         seq >> self.seq_bits == 0
     }
 
-    /// How many bytes a word has.
+    /// Returns the encoded size of a short dot in bytes.
     pub fn word_bytes(self) -> usize {
         (self.tag_bits + 1 + self.seq_bits).div_ceil(8) as usize
     }
 
-    /// The tag of a writer.
+    /// Returns the tag of a writer, a truncated hash of its id.
     pub fn tag(self, writer: WriterId) -> u32 {
         (mix(writer.0 as u64) >> (u64::BITS - self.tag_bits)) as u32
     }
 
-    /// The word of an item.
+    /// Packs the fields of a short dot into a word.
     pub fn word(self, Item { tag, is_tail, seq }: Item) -> u64 {
         u64::from(tag) << (self.seq_bits + 1) | u64::from(is_tail) << self.seq_bits | seq
     }
 
-    /// What a word says.
+    /// Unpacks a word into the fields of a short dot.
     pub fn item(self, word: u64) -> Item {
         let seq = word & ((1 << self.seq_bits) - 1);
         Item { tag: (word >> (self.seq_bits + 1)) as u32, is_tail: word >> self.seq_bits & 1 == 1, seq }
     }
 
-    /// Appends it.
+    /// Appends the layout as one byte.
     pub fn write(self, out: &mut Writer) {
         out.byte(self.seq_bits as u8);
     }
 
-    /// Reads what [`Self::write`] wrote.
+    /// Decodes a layout encoded by [`Self::write`].
     pub fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
         Self::of_bits(reader.byte()?).ok_or(CodecError::Broken("invalid layout of short dots"))
     }
 }
 
-/// A list of dots.
+/// A list of dots whose writer ids are shortened to tags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Words {
     layout: Layout,
     words: Vec<u64>,
-    /// Over the full ids of the writers.
+    /// The checksum over the full writer ids.
     check: u32,
 }
 
 impl Words {
-    /// These dots, which must fit the layout.
+    /// Shortens `dots`, whose sequence numbers must fit in `layout`.
     pub fn of(layout: Layout, dots: &[Dot]) -> Self {
         let word = |dot: &Dot| layout.word(Item { tag: layout.tag(dot.writer), is_tail: false, seq: dot.seq.0 });
         Self { layout, words: dots.iter().map(word).collect(), check: check_of(writers_of(dots)) }
     }
 
-    /// The layout of the words.
+    /// Returns the bit layout of the short dots.
     pub fn layout(&self) -> Layout {
         self.layout
     }
 
-    /// The dots in the same order, if `find` gives the right writer for each tag.
+    /// Expands the tags with `find`, keeping the order. Returns `None` if any tag is unknown or
+    /// resolves to the wrong writer.
     pub fn resolve(&self, mut find: impl FnMut(u32) -> Option<WriterId>) -> Option<Vec<Dot>> {
         let dot = |word: &u64| {
             let item = self.layout.item(*word);
@@ -122,7 +128,7 @@ impl Words {
         (check_of(writers_of(&dots)) == self.check).then_some(dots)
     }
 
-    /// Appends them.
+    /// Appends the layout, the short dots and the checksum.
     pub fn write(&self, out: &mut Writer) {
         self.layout.write(out);
         let mut column = Writer::new();
@@ -131,7 +137,7 @@ impl Words {
         out.raw(&self.check.to_le_bytes());
     }
 
-    /// Reads what [`Self::write`] wrote.
+    /// Decodes a list encoded by [`Self::write`].
     pub fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
         let layout = Layout::read(reader)?;
         let column = reader.bytes()?.chunks(layout.word_bytes());

@@ -1,5 +1,5 @@
-//! The writes in a frame, decoded while they are joined. Decoded they take several times their size in the frame, and a
-//! component never gives memory back.
+//! Decodes the writes in a frame incrementally while they are joined. Decoded writes take several
+//! times their encoded size, and WebAssembly memory never shrinks.
 
 use crate::ids::dot::{Era, WriterId};
 use crate::ids::intervals::Intervals;
@@ -8,14 +8,14 @@ use crate::values::cell::Cell;
 use crate::wire::brief::{BriefParts, Name};
 use crate::wire::chunk::{Chunk, ChunkEntries, ChunkPart, Parts};
 
-/// The parts decoded at once: enough for most chunks, and few enough to take some 20 KiB.
+/// The number of parts decoded per batch. This covers most chunks and takes about 20 KiB.
 const AT_ONCE: usize = 256;
 
-/// A chunk that is still encoded. All of it was checked.
+/// A fully validated chunk that is decoded on demand.
 pub struct Writes<'a> {
-    /// All cells, and the latest parts.
+    /// All of the chunk's cells, and the current batch of decoded parts.
     read: Chunk,
-    /// Whether these parts were given out.
+    /// Whether the current batch has already been returned to the caller.
     is_given: bool,
     rest: Rest<'a>,
 }
@@ -24,7 +24,7 @@ pub struct Writes<'a> {
 enum Rest<'a> {
     None,
     Chunk(Parts<'a>),
-    /// With complete ids of writers. Has the one before.
+    /// A compact delta with full writer ids, and the previous writer for checking their order.
     Brief(BriefParts<'a>, Option<WriterId>),
 }
 
@@ -33,21 +33,22 @@ impl<'a> Writes<'a> {
         Self { read: Chunk::default(), is_given: false, rest: Rest::None }
     }
 
-    /// Of an encoded [`Chunk`]. Whatever breaks its invariant or a bound is refused.
+    /// Validates an encoded [`Chunk`]. Fails if it violates an invariant or a limit.
     pub fn of_chunk(bytes: &'a [u8]) -> Result<Self, CodecError> {
         let (cells, parts) = Parts::of(bytes)?;
         let count = parts.count();
         Self::begin(cells, Rest::Chunk(parts), count)
     }
 
-    /// Of a [`crate::wire::brief::Brief`] without heads, to the end of the reader.
+    /// Validates a [`crate::wire::brief::Brief`] in the rest of `reader`. Fails if any writer id is
+    /// abbreviated.
     pub fn of_brief(era: Era, reader: &mut Reader<'a>) -> Result<Self, CodecError> {
         let (cells, parts) = BriefParts::of(era, reader)?;
         let count = parts.count();
         Self::begin(cells, Rest::Brief(parts, None), count)
     }
 
-    /// Decodes the first parts, and checks the others.
+    /// Decodes the first batch of parts, and validates the rest.
     fn begin(cells: Vec<Cell>, mut rest: Rest<'a>, count: usize) -> Result<Self, CodecError> {
         let mut parts = Vec::with_capacity(count.min(AT_ONCE));
         while let Some(part) = rest.read(&cells)? {
@@ -62,7 +63,7 @@ impl<'a> Writes<'a> {
         Ok(Self { read: Chunk { cells, parts }, is_given: false, rest })
     }
 
-    /// The next parts, with all cells; `None` at the end.
+    /// Returns the next batch of parts as a chunk with all cells, or `None` at the end.
     pub fn read_some(&mut self) -> Option<&Chunk> {
         if std::mem::replace(&mut self.is_given, true) {
             self.read.parts.clear();
@@ -71,7 +72,7 @@ impl<'a> Writes<'a> {
         (!self.read.is_empty()).then_some(&self.read)
     }
 
-    /// All parts at once. None may have been given out.
+    /// Decodes the whole chunk. Must not be called after `read_some`.
     pub fn into_chunk(mut self) -> Chunk {
         self.read_up_to(usize::MAX);
         self.read
@@ -79,12 +80,12 @@ impl<'a> Writes<'a> {
 
     fn read_up_to(&mut self, count: usize) {
         let Self { read: Chunk { cells, parts }, rest, .. } = self;
-        parts.extend(std::iter::from_fn(|| rest.read(cells).expect("all of it was checked")).take(count));
+        parts.extend(std::iter::from_fn(|| rest.read(cells).expect("the chunk was validated")).take(count));
     }
 }
 
 impl Chunk {
-    /// Decodes what [`Self::encode`] gives. Whatever breaks the invariant or a bound is refused.
+    /// Decodes the output of [`Self::encode`]. Fails if it violates an invariant or a limit.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         Ok(Writes::of_chunk(bytes)?.into_chunk())
     }
@@ -97,7 +98,7 @@ impl Rest<'_> {
         Ok(part.map(|(writer, context)| ChunkPart { writer, context, entries }))
     }
 
-    /// As [`Parts::trust`].
+    /// Skips validation of the remaining payloads. See [`Parts::trust`].
     fn trust(&mut self) {
         match self {
             Self::None => {}
@@ -106,7 +107,7 @@ impl Rest<'_> {
         }
     }
 
-    /// As [`Parts::walk`].
+    /// Decodes or validates the next part. See [`Parts::walk`].
     fn walk(
         &mut self,
         cells: &[Cell],

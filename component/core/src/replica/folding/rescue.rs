@@ -1,7 +1,9 @@
-//! Rewrites what peers have folded away while this replica could not reach the broker.
+//! Rewrites local writes that peers folded away while this replica could not reach the broker.
 //!
-//! What it accepts meanwhile is written under an *offline* id, which is folded a week later than others. Writes that were under way when
-//! the outage began have an ordinary id. If folding removes them, the ledger tells which had arrived, and the others are written again.
+//! Writes accepted during an outage use an *offline* writer id, which is folded a week later than
+//! others. Writes that were in flight when the outage began have an ordinary id. If folding removes
+//! them, the recorded last dots of the folded writers show which had arrived, and the rest are
+//! written again.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +20,10 @@ use crate::values::payload::{request, total};
 /// The writes that were unconfirmed when an outage began.
 #[derive(Debug, Default)]
 pub struct Rescue {
-    /// The increments that were under way, by counter and first dot, each with the total before it.
-    /// `None`: it began a total.
+    /// The unconfirmed increments by counter and first dot, each with the writer's previous total,
+    /// or `None` if there was none.
     increments: BTreeMap<Cell, BTreeMap<Dot, Option<i128>>>,
-    /// The writes that were under way, by first dot, with their idempotency keys.
+    /// The idempotency key, if any, of each unconfirmed write, by first dot.
     keys: BTreeMap<Dot, Option<Once>>,
 }
 
@@ -44,8 +46,10 @@ impl Rescue {
         (*self, node.store.late) = (Self::default(), Late::default());
     }
 
-    /// Writes again what folding has removed. In doubt values are written, since their late frames remove what they had replaced,
-    /// and increments are not.
+    /// Rewrites the entries that folding has removed.
+    ///
+    /// If it is unknown whether a write arrived, a value is rewritten, because its late frame
+    /// removes the entries that it replaced. An increment is not, because it could count twice.
     pub fn rewrite(&self, node: &mut Node, turn: &mut Turn<'_>) {
         let is_ready = !node.store.late.dropped.is_empty() && node.can_decide() && node.repair.is_idle();
         if !is_ready || node.caught_up_at().is_none_or(|at| turn.now < at) {
@@ -64,20 +68,22 @@ impl Rescue {
                 node.counts.rescued += u64::from(amount != 0);
             } else if is_value && node.was_folded_without(dot) != Some(false) && !self.was_retried_elsewhere(node, dot)
             {
-                // With its clock, and in place of nothing: it stays concurrent with what others wrote meanwhile.
+                // Keep the original timestamp and replace nothing, so that the value stays
+                // concurrent with remote writes made meanwhile.
                 node.correct(|write| Ok(write.put(&cell, &payload)?), turn);
                 node.counts.rescued += 1;
             }
         }
     }
 
-    /// Whether the write that made this dot, while it was under way, was applied by another replica.
+    /// Returns whether another replica applied a retry of the unconfirmed write that created `dot`.
     fn was_retried_elsewhere(&self, node: &Node, dot: Dot) -> bool {
         let write = self.keys.range(..=dot).next_back().filter(|(first, _)| first.writer == dot.writer);
         write.and_then(|(_, once)| once.as_ref()).is_some_and(|once| once.is_made_by_another(&node.store, dot.writer))
     }
 
-    /// How much of a total is neither in a sum nor was repeated elsewhere.
+    /// Returns the part of a counter total that is neither included in a sum nor was retried on
+    /// another replica.
     fn missing_amount(&self, node: &Node, last: Dot, counter: &Cell, mut total: i128) -> i128 {
         let newest_first = self.increments.get(counter).into_iter().flat_map(|all| all.range(..=last).rev());
         let is_missing = |dot: Dot| dot.writer == last.writer && node.was_folded_without(dot) == Some(true);

@@ -1,8 +1,10 @@
-//! Folding: what is due, by the state and the time. `docs/internals/folding.md` has the protocol and its reasons.
+//! Computes the next folding step from the store and the time. `docs/internals/folding.md` explains
+//! the protocol.
 //!
-//! A replica *proposes* to fold the writers up to some age, with a digest of their causal context. Any replica that has seen other dots
-//! of them withdraws the proposal. One that has stood for a retention, in which every member has been awake, is carried out: totals are
-//! replaced by sums, and writers without live entries are retired.
+//! A replica *proposes* to fold the writers above some age, with a digest of their causal context.
+//! Any replica that has seen different dots from those writers withdraws the proposal. A proposal
+//! that stands for one retention, in which every member has been awake, is executed: counter totals
+//! are replaced by sums, and writers without live entries are retired.
 
 use crate::config::Pace;
 use crate::ids::digest::Digest;
@@ -12,35 +14,38 @@ use crate::store::Store;
 use crate::time::Timestamp;
 use crate::values::payload::fold::{Fold, Progress, Proposal, Tails};
 
-/// After a time in which the cluster may have been down, stored state has so many retentions to come back.
+/// The number of retention periods that folding waits after a possible cluster downtime, in case a
+/// newer checkpoint is loaded.
 const RETURN_RETENTIONS: u64 = 12;
 
-/// The most intervals of an entry, so that it fits the smallest frame.
+/// The maximum number of intervals in one fold entry, so that it fits in the smallest frame.
 const INTERVALS_MAX: usize = 200;
 
-/// Of so many folded writers the last dots are kept, at some 7 bytes each.
+/// The number of folded writers whose last dot is kept, at about 7 bytes each.
 const TAILS_MAX: usize = 256;
 
-/// A replica's view of folding at one moment.
+/// The inputs for deciding on a folding step at one point in time.
 #[derive(Clone, Copy)]
 pub struct Round<'s> {
     pub store: &'s Store,
     pub pace: Pace,
-    /// Since when this replica has been a member.
+    /// The start of this replica's incarnation.
     pub since: Timestamp,
     pub now: Timestamp,
 }
 
 impl Round<'_> {
-    /// Whether there is anything to write.
+    /// Returns whether a proposal must be withdrawn, executed or made.
     pub fn is_due(self) -> bool {
         self.disagrees() || self.proposed_for(self.pace.wait_ms).next().is_some() || self.is_proposal_due()
     }
 
-    /// Whether some proposal would lose what this replica knows, or keep what it lacks, or is from a clock far ahead.
+    /// Returns whether a proposal must be withdrawn, because it disagrees with the local state or
+    /// comes from a clock that is far ahead.
     pub fn disagrees(self) -> bool {
         let ledger = self.store.ledger();
-        // Others were carried out by a replica that had not received them.
+        // Skip proposals below the folded rank. A replica that had not received them has already
+        // folded past them.
         let mut open = ledger.proposals.iter().filter(|(_, it)| it.until >= ledger.progress.until);
         open.any(|(_, it)| it.seen != self.seen_below(it.until))
             || ledger.proposals.iter().any(|(_, it)| {
@@ -49,7 +54,8 @@ impl Round<'_> {
             })
     }
 
-    /// Retired writers are included, so that retiring them changes nothing.
+    /// Returns the digest of the causal context below rank `until`. It includes retired writers, so
+    /// retiring them does not change it.
     fn seen_below(self, until: Rank) -> Digest {
         let mut seen = self.store.seen_digest(|writer| writer.rank() < until);
         seen.add(self.store.ledger().progress.seen);
@@ -60,17 +66,19 @@ impl Round<'_> {
         self.store.live(writer).next().is_none()
     }
 
-    /// The proposals that have stood for so long.
+    /// Returns the proposals that are at least `ms` old.
     pub fn proposed_for(self, ms: u64) -> impl Iterator<Item = (Dot, Proposal)> {
         self.store.ledger().proposals.iter().filter(move |(_, it)| self.now.since_ms(it.at) >= ms).cloned()
     }
 
-    /// The rank up to which totals are summed once these proposals are carried out.
+    /// Returns the rank up to which totals are summed once the proposals that are at least `ms` old
+    /// are executed.
     pub fn until(self, ms: u64) -> Rank {
         self.proposed_for(ms).map(|(_, it)| it.until).fold(self.store.ledger().progress.until, Rank::max)
     }
 
-    /// Whether writers of clients are left to fold, and the last proposal is a round ago.
+    /// Returns whether there are client writers left to fold and the last proposal is at least one
+    /// round old.
     pub fn is_proposal_due(self) -> bool {
         let (ledger, Pace { round_ms, age_ms, .. }) = (self.store.ledger(), self.pace);
         let mut writers =
@@ -79,14 +87,16 @@ impl Round<'_> {
             let is_time = ledger.proposals.iter().all(|(_, it)| self.now.since_ms(it.at) >= round_ms);
             return is_time && writers.any(|writer| writer.rank() >= ledger.progress.until || self.is_empty(writer));
         }
-        // Earlier versions cannot read the ledger, so it begins only when this one has run for a while.
+        // Older versions cannot decode fold entries, so delay the first proposal until this version
+        // has run for a while.
         let is_old = |at| self.now.since_ms(at) >= age_ms;
         let has_run = is_old(self.since) || self.store.writer_ids().any(|it| it.is_dated() && is_old(it.made()));
         has_run && writers.map(WriterId::rank).min().is_some_and(|oldest| oldest < self.horizon())
     }
 
-    /// The last sign of life before a recent time without any. The cluster was idle then, or it was down, or this state is an old
-    /// checkpoint and a later one may still come back.
+    /// Returns the start of a recent period in which no writer was created, if there is one. The
+    /// cluster was idle or down, or this state comes from an old checkpoint and a newer one may
+    /// still be loaded.
     pub fn recent_break(self) -> Option<Timestamp> {
         let until = self.store.ledger().progress.until;
         let open = self.store.writer_ids().map(WriterId::rank).filter(|rank| *rank >= until).map(time_of_rank);
@@ -97,13 +107,13 @@ impl Round<'_> {
         pairs.find(|pair| pair[1].since_ms(pair[0]) > self.pace.wait_ms && is_recent(pair[1])).map(|pair| pair[0])
     }
 
-    /// The rank below which writers may be proposed.
+    /// Returns the rank below which writers may be included in a proposal.
     fn horizon(self) -> Rank {
         let known_until = self.recent_break().unwrap_or(self.now);
         first_rank(Timestamp(known_until.0.saturating_sub(self.pace.age_ms))).max(self.store.ledger().closed)
     }
 
-    /// The entries of a new proposal.
+    /// Builds the entries of a new proposal.
     pub fn proposal(self) -> Vec<Fold> {
         let ledger = self.store.ledger();
         let summed = || self.store.writer_ids().filter(|writer| writer.rank() < ledger.progress.until);
@@ -118,7 +128,8 @@ impl Round<'_> {
         split(&empty).map(|empty| Fold::Proposal(Proposal { at, until, seen, empty })).collect()
     }
 
-    /// What the ledger says once the proposals that have stood long enough are carried out.
+    /// Builds the fold entries that record the result of executing all proposals that are old
+    /// enough.
     pub fn results(self) -> Vec<Fold> {
         let ledger = self.store.ledger();
         let mut ranks = ledger.retired.clone();
@@ -143,7 +154,7 @@ impl Round<'_> {
     }
 }
 
-/// At least one piece.
+/// Splits `ranks` into pieces that each fit in one entry. Always yields at least one piece.
 fn split(ranks: &Intervals) -> impl Iterator<Item = Intervals> {
     let pieces = ranks.spans().chunks(INTERVALS_MAX).map(|piece| piece.iter().copied().collect());
     pieces.chain(ranks.is_empty().then(Intervals::default))

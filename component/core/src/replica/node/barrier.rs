@@ -1,21 +1,23 @@
-//! Reading the inbox to its end: once a probe through the own inbox is back, all that the broker had confirmed before it has been received.
+//! A read barrier on the inbox. A replica sends a probe to its own inbox, and once the probe comes
+//! back, it has received every frame that the broker confirmed earlier.
 
 use crate::time::Timestamp;
 
-/// A probe that takes longer does not show that this replica is up to date.
+/// The probe timeout. A slower probe does not prove that this replica is up to date.
 pub const PROBE_MS: u32 = 2_000;
 
-/// Stands for the next probe, as of some moment.
+/// A ticket for the first probe that is sent after the ticket was taken.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark(u64);
 
-/// One probe is under way at a time, and serves all who asked before it was sent.
+/// Schedules probes. One probe is in flight at a time, and it satisfies all marks taken before it
+/// was sent.
 #[derive(Debug, Default)]
 pub struct Barrier {
     wanted: Mark,
     sent: Mark,
     passed: Mark,
-    /// The number of the last probe, and when it was sent, until it is back.
+    /// The number and send time of the probe in flight.
     probe: Option<(u64, Timestamp)>,
 }
 
@@ -29,7 +31,7 @@ impl Barrier {
         mark <= self.passed
     }
 
-    /// When to send a probe.
+    /// Returns when to send the next probe, or `None` if no mark is waiting.
     pub fn due(&self) -> Option<Timestamp> {
         (self.passed < self.wanted).then(|| self.probe.map_or(Timestamp(0), |(_, at)| at.plus_ms(PROBE_MS.into())))
     }

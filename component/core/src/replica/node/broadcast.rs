@@ -1,4 +1,4 @@
-//! Sending frames. Writes reach all replicas directly, through the combiner, or along an overlay.
+//! Sends frames. Writes reach all replicas directly, through the combiner, or along an overlay.
 
 use super::Node;
 use super::barrier::PROBE_MS;
@@ -12,33 +12,35 @@ use crate::time::{Timestamp, Turn};
 use crate::wire::chunk::Chunk;
 use crate::wire::frame::{Body, Frame};
 
-/// How long after its last frame of writes a replica sends its root once more, so that a peer that missed the frame notices.
+/// The delay after the last frame with writes before a replica sends its digest again, so that a
+/// peer that missed the frame notices.
 pub const CLOSING_BEAT_MS: u64 = 500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// To the inboxes of all replicas.
+    /// Writes are broadcast to the inboxes of all replicas.
     Direct,
-    /// To the combiner, which joins the writes of many and publishes the result.
+    /// Writes are sent to the combiner, which joins those of many replicas and broadcasts the
+    /// result.
     Combined,
-    /// To the neighbours in the overlay, which forward them.
+    /// Writes are sent to the overlay neighbours, which forward them.
     Overlaid,
 }
 
-/// Outgoing frames, and the timers that follow from them.
+/// The outgoing frames and the timers related to broadcasting.
 #[derive(Default)]
 pub struct Broadcast {
-    /// The frames of the present call.
+    /// The frames to return to the host at the end of the current call.
     pub frames: Vec<Outgoing>,
     /// When to send the next heartbeat.
     pub beat_at: Option<Timestamp>,
     pub share_watch: ShareWatch,
-    /// The greatest frame number in an earlier overlay.
+    /// The highest frame number used in an earlier overlay, from which a new overlay continues.
     pub link_numbers: u64,
 }
 
 impl Node {
-    /// The present way.
+    /// Returns how writes are currently disseminated.
     pub fn way(&self, now: Timestamp) -> Way {
         if self.overlay.is_some() {
             return Way::Overlaid;
@@ -52,7 +54,7 @@ impl Node {
         self.way(now) == Way::Direct
     }
 
-    /// Announces the lease and the root of this replica.
+    /// Announces this replica's awake period and state digest to the cluster.
     pub fn announce(&mut self, body: Body, turn: &Turn<'_>) {
         match self.way(turn.now) {
             Way::Direct => {
@@ -66,7 +68,7 @@ impl Node {
         }
     }
 
-    /// Sends the burst of own writes, if there is one.
+    /// Sends the batch of local writes, if there is one.
     pub fn flush(&mut self, turn: &Turn<'_>) {
         let Some(dots) = self.outbox.burst_dots() else { return };
         let (route, body) = match self.way(turn.now) {
@@ -86,12 +88,14 @@ impl Node {
         self.publish(frame);
     }
 
-    /// The same, and in an overlay also the writes to be forwarded.
+    /// Sends the batch of local writes and, in an overlay, the writes that are queued for
+    /// forwarding.
     pub fn flush_all(&mut self, turn: &Turn<'_>) {
         if self.overlay.is_some() { self.send_along(turn) } else { self.flush(turn) }
     }
 
-    /// The combiner hangs: publishes the latest shares, and the lease of this replica.
+    /// Bypasses an unresponsive combiner by broadcasting the latest shares and a heartbeat
+    /// directly.
     pub fn go_around_combiner(&mut self, turn: &Turn<'_>) {
         let is_live = |dot| self.store.is_live(dot);
         for dots in self.broadcast.share_watch.go_around(self.config.frame_bytes as usize, is_live, turn.now) {
@@ -116,19 +120,19 @@ impl Node {
         }
     }
 
-    /// Sends a frame that may get lost. Gives its id.
+    /// Sends a frame without retrying it on failure, and returns its id.
     pub fn send(&mut self, route: Route, body: Body, ttl_ms: Option<u32>, turn: &Turn<'_>) -> FrameId {
         let body = self.encode(body, turn);
         self.send_encoded(route, body, ttl_ms)
     }
 
-    /// The same for an encoded frame.
+    /// Sends an already encoded frame without retrying it on failure, and returns its id.
     pub fn send_encoded(&mut self, route: Route, body: Vec<u8>, ttl_ms: Option<u32>) -> FrameId {
         let frame = self.outbox.frame(route, body, ttl_ms);
         self.publish(frame)
     }
 
-    /// Has the host publish a frame of the outbox.
+    /// Queues a frame from the outbox for the host to publish.
     pub fn publish(&mut self, frame: Outgoing) -> FrameId {
         self.counts.sent.frames += 1;
         self.counts.sent.bytes += frame.body.len() as u64;
@@ -137,11 +141,11 @@ impl Node {
         id
     }
 
-    /// Sends failed frames again that are due by this time.
+    /// Resends the failed frames if they are due at `by`.
     pub fn send_again(&mut self, by: Timestamp, turn: &Turn<'_>) {
         let again = self.outbox.resend(by);
         if !again.is_empty() && self.overlay.is_none() {
-            // Their root is outdated.
+            // The resent frames carry a stale digest, so follow them with a heartbeat.
             self.broadcast.beat_at = Some(turn.now.plus_ms(CLOSING_BEAT_MS));
         }
         for frame in again {
@@ -149,7 +153,7 @@ impl Node {
         }
     }
 
-    /// Gives its number.
+    /// Sends a probe with a random number, and returns that number.
     pub fn send_probe(&mut self, route: Route, turn: &mut Turn<'_>) -> u64 {
         let number = (turn.chance)();
         self.send(route, Body::Probe(number), Some(PROBE_MS), turn);
@@ -177,7 +181,7 @@ impl Node {
         }
     }
 
-    /// When to send the pending batch of local writes.
+    /// Returns when to send the pending batch of local writes.
     pub fn burst_due(&self, now: Timestamp) -> Option<Timestamp> {
         match &self.overlay {
             Some(overlay) => self.outbox.burst_dots().and(overlay.turn_at()),

@@ -1,7 +1,8 @@
-//! Counters that are deleted while this replica increments them.
+//! Detects counters that a peer deletes while this replica increments them.
 //!
-//! An increment replaces the writer's total. A concurrent deletion removes only the former total, so the new one would bring back what
-//! was deleted. A plain deletion carries no amounts, so the writer remembers its former totals, and subtracts the one that was deleted.
+//! An increment replaces the writer's total. A concurrent deletion removes only the former total,
+//! so the new total would restore the deleted amount. A plain deletion carries no amounts, so the
+//! writer remembers its former totals and subtracts the one that was deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,29 +13,31 @@ use crate::structures::recent::Recent;
 use crate::values::cell::Cell;
 use crate::wire::chunk::Chunk;
 
-/// For so many bytes of the store's bound a counter is remembered, and a former total: 4,096 and 65,536 with the usual one.
+/// One counter is tracked per `BYTES_PER_COUNTER` of the store limit, and one former total per
+/// `BYTES_PER_TOTAL`. The default limit allows 4,096 counters and 65,536 totals.
 const BYTES_A_COUNTER: u64 = 16_384;
 const BYTES_A_TOTAL: u64 = 1_024;
 
-/// The former totals of the present writer that others may have seen.
+/// The replaced counter totals of the current writer that peers may have seen.
 #[derive(Debug)]
 pub struct FormerTotals {
     writer: Option<WriterId>,
-    /// Nobody else has seen its dots from here on.
+    /// The writer's first sequence number that has not been sent to any peer.
     unsent: u64,
-    /// By their dots, ascending. The key starts with the cell's hash, which is quick to compare.
+    /// The sequence number and amount of each counter's former totals, in ascending order. The key
+    /// starts with the cell's hash, which is quick to compare.
     totals: Recent<(u32, Cell), Vec<(u64, i128)>>,
-    /// The sequence numbers in `totals`, and possibly those of totals that have left it.
+    /// The sequence numbers in `totals`, and possibly some that have been evicted from it.
     seqs: BTreeSet<u64>,
-    /// How many there are at most, and may be.
+    /// An upper bound on the number of stored totals. Above `count_max`, the older half is dropped.
     count: u64,
     count_max: u64,
-    /// What is still to be subtracted: the sequence number of the deleted total, and its amount.
+    /// The sequence number and amount of each deleted total that still has to be subtracted.
     deleted: BTreeMap<Cell, (u64, i128)>,
 }
 
 impl FormerTotals {
-    /// For a store of this bound.
+    /// Creates a tracker whose capacity is proportional to the store limit.
     pub fn new(store_bytes: u64) -> Self {
         let (totals, count_max) = (Recent::keeping(store_bytes / BYTES_A_COUNTER), store_bytes / BYTES_A_TOTAL);
         Self { writer: None, unsent: 0, totals, seqs: BTreeSet::new(), count: 0, count_max, deleted: BTreeMap::new() }
@@ -49,12 +52,12 @@ impl FormerTotals {
         std::mem::take(&mut self.deleted)
     }
 
-    /// Notes that others may have seen all dots before this one.
+    /// Records that peers may have seen all dots before `seq`.
     pub fn are_sent_before(&mut self, seq: u64) {
         self.unsent = seq;
     }
 
-    /// Notes what a write of this writer did to counters.
+    /// Records the counter totals that a local write replaced.
     pub fn note(&mut self, writer: WriterId, counts: &[Count]) {
         if self.writer.replace(writer) != Some(writer) {
             self.totals.clear();
@@ -63,7 +66,7 @@ impl FormerTotals {
         for Count { cell, former } in counts {
             let key = (cell.hash(), cell.clone());
             match *former {
-                // It begins at 0.
+                // The total restarts from 0, so its history no longer applies.
                 None => drop(self.totals.remove(&key)),
                 Some((seq, _)) if seq >= self.unsent => {}
                 Some(former) => {
@@ -82,7 +85,8 @@ impl FormerTotals {
         }
     }
 
-    /// Notes that the writer's total starts again without this amount.
+    /// Subtracts `amount` from a counter's former totals, after the writer restarted its total
+    /// without that amount.
     pub fn subtract(&mut self, counter: &Cell, amount: i128) {
         let totals = self.totals.iter_mut().filter(|((_, cell), _)| cell == counter).flat_map(|(_, totals)| totals);
         totals.for_each(|(_, total)| *total -= amount);
@@ -97,7 +101,7 @@ impl FormerTotals {
         self.seqs = self.totals.iter_mut().flat_map(|(_, totals)| totals).map(|(seq, _)| *seq).collect();
     }
 
-    /// Notes what was deleted by writes of others in this chunk, which has been joined.
+    /// Records the former totals that a peer's chunk deletes. The chunk must already be joined.
     pub fn hear(&mut self, chunk: &Chunk, store: &Store) {
         let Some(writer) = self.writer else { return };
         if let Ok(found) = chunk.parts.binary_search_by_key(&writer, |part| part.writer) {
@@ -107,9 +111,11 @@ impl FormerTotals {
         }
     }
 
-    /// `context`: the dots of which a write speaks, and `live`: those that it says are live.
+    /// Records the former totals that a delta removes: those whose dots are in `context` but not in
+    /// `live`.
     fn note_deleted(&mut self, writer: WriterId, context: &Intervals, live: &Intervals, store: &Store) {
-        // Most peers' writes replace other entries, such as a client's previous idempotency record.
+        // Fast path: most remote writes replace other entries, such as a client's previous
+        // idempotency record.
         if context.iter().all(|(low, high)| self.seqs.range(low..=high).next().is_none()) {
             return;
         }
@@ -121,7 +127,8 @@ impl FormerTotals {
                 continue;
             };
             let (seq, total) = totals[last];
-            // Where it speaks of a later total too, that one took its place.
+            // If the delta also covers the current total, the former one was replaced rather than
+            // deleted.
             if !live.contains(seq) && !context.contains(own) {
                 totals.drain(..=last);
                 self.deleted.insert(cell.clone(), (seq, total));

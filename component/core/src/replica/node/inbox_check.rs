@@ -1,8 +1,12 @@
-//! Whether confirmed frames may have missed this replica. Repair finds them in the end, but a lease cannot wait for that by chance: in
-//! doubt the replica asks peers for their roots, and goes on once it has all that they had.
+//! Checks that this replica has not missed any confirmed frame.
 //!
-//! A question goes through the inbox of the peer, so the root in the answer covers all that was confirmed before. One peer that has
-//! missed nothing is enough. Those that are in doubt themselves may lack the same frames, so then all that answer are compared with.
+//! Repair recovers missed frames eventually, but a counter lease cannot rely on that. When frames
+//! may have been lost, the replica requests its peers' digests and proceeds once it includes their
+//! states.
+//!
+//! A request goes through the peer's inbox, so the digest in the response covers all frames
+//! confirmed before. One peer that has missed nothing is enough. Peers that are unsure themselves
+//! may lack the same frames, so in that case the replica compares with all that respond.
 
 use std::collections::BTreeMap;
 
@@ -11,38 +15,41 @@ use crate::effect::Route;
 use crate::member::Members;
 use crate::time::{Timestamp, Turn};
 
-/// An inbox drops frames only when it is full, and holds at least 1 MiB. So one that has brought less than half of that has dropped none.
+/// An inbox drops frames only when it is full, and holds at least 1 MiB. If less than half of that
+/// has arrived, none were dropped.
 const SAFE_BYTES: usize = 512 << 10;
-/// How long a peer has to answer before it is asked again, and before it is taken for stalled or dead.
+/// A request is repeated after `RESPONSE_MS`. A peer counts as stalled or dead after `SILENT_MS`.
 const ANSWER_MS: u64 = 250;
 const SILENT_MS: u64 = 1_000;
-/// The most peers that are asked.
+/// The maximum number of peers queried in one check.
 const PEERS_MAX: usize = 8;
 
-/// An answer is a probe with the number of the question, in which these bits are set: that it is an answer, and that its sender has
-/// missed nothing.
+/// Flag bits in a probe number. A response echoes the request's number with `IS_RESPONSE` set, plus
+/// `IS_VERIFIED` if its sender has missed nothing.
 const IS_ANSWER: u64 = 1;
 const IS_WHOLE: u64 = 2;
 
 #[derive(Debug)]
 pub struct InboxCheck {
     state: State,
-    /// The bytes of others that have come since the inbox was last known to have no backlog.
+    /// The bytes received from peers since the inbox was last known to have no backlog.
     received: usize,
-    /// Whether it has had the state of a peer since the doubt began, so that it may go on if nobody else answers.
+    /// Whether this replica has caught up with some peer since the check began, so that it may
+    /// proceed if no other peer responds.
     has_compared: bool,
-    /// Whether triggers and folding wait for the end of the doubt too.
+    /// Whether triggers and folding must also wait for the check to finish.
     is_required: bool,
 }
 
 #[derive(Debug)]
 enum State {
-    /// Nothing was missed.
+    /// No frame was missed.
     Whole,
     Doubted,
-    /// Behind this probe it is known who is awake.
+    /// Waiting for a probe to drain the inbox, after which the set of awake peers is known.
     Draining(Mark),
-    /// Nobody seems to be, and everyone was asked then: peers may have come while this replica heard nothing.
+    /// No peer is known to be awake, so a request was broadcast at this time. Peers may have joined
+    /// while this replica was disconnected.
     Searching(Timestamp),
     Asking {
         number: u64,
@@ -51,15 +58,16 @@ enum State {
     },
 }
 
-/// A peer that was asked, and whose state is not included yet.
+/// A queried peer whose state the local state does not include yet.
 #[derive(Debug)]
 struct Peer {
     heard_at: Timestamp,
-    /// `None`: it has not answered, so its roots may be older than the frames in its inbox.
+    /// Whether the peer reported that it has missed nothing. `None` until it responds, since its
+    /// digests may predate the frames in its inbox.
     is_whole: Option<bool>,
 }
 
-/// What the check needs the replica to do.
+/// The action that the inbox check needs from the replica.
 pub enum CheckStep {
     Wait,
     HurryRepair,
@@ -68,7 +76,8 @@ pub enum CheckStep {
 }
 
 impl InboxCheck {
-    /// A newcomer lacks what was confirmed before it had an inbox, if the peer that fills it has not read that yet.
+    /// Creates the check. Only the founder starts verified: a bootstrapping replica can miss frames
+    /// confirmed before it had an inbox, if its source has not read them yet.
     pub fn new(is_founder: bool) -> Self {
         let state = if is_founder { State::Whole } else { State::Doubted };
         Self { state, received: 0, has_compared: true, is_required: false }
@@ -85,20 +94,20 @@ impl InboxCheck {
         self.is_required = true;
     }
 
-    /// Whether such a check has yet to end.
+    /// Returns whether a check started by `require` is still running.
     pub fn is_pending(&self) -> bool {
         self.is_required && !self.is_whole()
     }
 
     pub fn count(&mut self, bytes: usize) {
         self.received = self.received.saturating_add(bytes);
-        // The probes of a check under way come behind these frames.
+        // A running check need not restart, since its probes are queued behind these frames.
         if self.received >= SAFE_BYTES && matches!(self.state, State::Whole | State::Doubted) {
             self.doubt();
         }
     }
 
-    /// The inbox has no backlog.
+    /// Resets the byte count once the inbox is known to have no backlog.
     pub fn reset_count(&mut self) {
         self.received = 0;
     }
@@ -107,7 +116,7 @@ impl InboxCheck {
         matches!(self.state, State::Whole)
     }
 
-    /// When to ask again.
+    /// Returns when to repeat the current request.
     pub fn due(&self) -> Option<Timestamp> {
         match self.state {
             State::Searching(at) | State::Asking { at, .. } => Some(at.plus_ms(ANSWER_MS)),
@@ -132,7 +141,7 @@ impl InboxCheck {
         }
     }
 
-    /// Takes the next step out of the doubt.
+    /// Advances the check, and returns the action that the replica must take.
     pub fn advance(&mut self, barrier: &mut Barrier, members: &Members, own: &str, turn: &mut Turn<'_>) -> CheckStep {
         let now = turn.now;
         let waited_ms = |at: Timestamp| now.0.abs_diff(at.0);
@@ -141,11 +150,11 @@ impl InboxCheck {
             State::Whole => {}
             State::Doubted => *state = State::Draining(barrier.mark()),
             State::Draining(mark) if !barrier.has_passed(*mark) => {}
-            // An answer has shown a difference, perhaps.
+            // A response may have shown a different digest, so start any pending repair now.
             State::Searching(at) | State::Asking { at, .. } if waited_ms(*at) < ANSWER_MS => {
                 return CheckStep::HurryRepair;
             }
-            // This replica has paused, so the silence of its peers says nothing.
+            // This replica was paused, so the silence of its peers proves nothing. Start over.
             State::Searching(at) | State::Asking { at, .. } if waited_ms(*at) >= SILENT_MS => {
                 *state = State::Draining(barrier.mark());
             }
@@ -187,7 +196,7 @@ impl InboxCheck {
         CheckStep::Probe(*number, peers.keys().cloned().map(Route::One).collect())
     }
 
-    /// Handles a probe of a complete peer. Returns whether it responds to the present check.
+    /// Handles a probe from a complete peer. Returns whether it is a response to the current check.
     pub fn take_response(&mut self, from: &str, number: u64, now: Timestamp) -> bool {
         let State::Asking { number: asked, peers, .. } = &mut self.state else { return false };
         let Some(peer) = peers.get_mut(from).filter(|_| number & !IS_WHOLE == *asked | IS_ANSWER) else { return false };
@@ -195,7 +204,8 @@ impl InboxCheck {
         true
     }
 
-    /// The number of the probe that responds to a peer's, unless that is a response itself.
+    /// Returns the number with which to respond to a peer's probe, or `None` if that probe is
+    /// itself a response.
     pub fn response_to(&self, number: u64) -> Option<u64> {
         (number & IS_ANSWER == 0).then(|| number & !IS_WHOLE | IS_ANSWER | if self.is_whole() { IS_WHOLE } else { 0 })
     }

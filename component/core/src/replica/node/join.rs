@@ -1,4 +1,4 @@
-//! Joining the writes of others.
+//! Joins remote and stored writes into the local store.
 
 use super::Node;
 use crate::ids::clock::Stamp;
@@ -7,7 +7,7 @@ use crate::wire::chunk::Chunk;
 use crate::wire::writes::Writes;
 
 impl Node {
-    /// Joins the writes of a frame to everyone.
+    /// Joins the writes of a broadcast frame.
     pub fn take_writes(&mut self, mut writes: Writes<'_>, turn: &Turn<'_>) {
         if self.overlay.is_some() {
             let chunk = writes.into_chunk();
@@ -24,10 +24,11 @@ impl Node {
         self.recent_roots.note(self.store.root());
     }
 
-    /// Joins stored state, or the writes of a logged frame.
+    /// Joins a checkpoint part or the writes of a frame from the broker log.
     pub fn join_writes(&mut self, mut writes: Writes<'_>, turn: &Turn<'_>) {
         if self.overlay.is_some() {
-            // Which part of a chunk is forwarded depends on all of it.
+            // Decode the whole chunk, since the overlay needs all of it to decide which part to
+            // forward.
             self.join(&writes.into_chunk(), None, turn);
             return;
         }
@@ -38,7 +39,8 @@ impl Node {
         self.recent_roots.note(self.store.root());
     }
 
-    /// Joins a chunk. `from`: the neighbour on whose link it arrived.
+    /// Joins a chunk and returns whether the state changed. `from` is the overlay neighbour that
+    /// sent it, if any.
     pub fn join(&mut self, chunk: &Chunk, from: Option<&str>, turn: &Turn<'_>) -> bool {
         self.observe_clocks(chunk, turn);
         self.gather(chunk, from, turn);

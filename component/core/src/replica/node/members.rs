@@ -1,4 +1,5 @@
-//! The record of this replica, and those of other members.
+//! The node's membership logic: builds the local member record, and merges and forwards those of
+//! peers.
 
 use super::Node;
 use super::broadcast::Way;
@@ -10,12 +11,14 @@ use crate::time::{Timestamp, Turn};
 use crate::wire::formats::Formats;
 use crate::wire::frame::Body;
 
-/// The size of frames with members: a component never gives back the memory for encoding or decoding one.
+/// The target size of a member list frame. It is small because WebAssembly memory used for encoding
+/// or decoding is never returned.
 const MEMBERS_BYTES: usize = 16 * 1024;
-/// After this time a replica has heard of the awake members, even if their list was lost.
+/// After this time a replica has received frames from all awake members, even if the member list
+/// was lost.
 const MEMBERS_HEARD_MS: u64 = 60_000;
 
-/// The sender of a frame, by its header.
+/// The sender information from a frame's header, and the size of the frame.
 #[derive(Clone, Copy, Debug)]
 pub struct Sender<'a> {
     pub record: &'a Record,
@@ -30,12 +33,13 @@ impl<'a> Sender<'a> {
     }
 }
 
-/// Whether the root in a frame can be compared.
+/// Whether the state digest in a frame is fit for comparison with the local one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Root {
-    /// It is from before a freeze, or of no use for another reason.
+    /// The digest predates a freeze or is otherwise not comparable.
     Old,
-    /// It is from the midst of a repair. With a combiner the sender would send no later one soon.
+    /// The digest was sent during a repair. It is ignored when a combiner is in use, since the
+    /// sender would not send a newer one soon.
     Passing,
     Current,
 }
@@ -43,13 +47,16 @@ pub enum Root {
 impl Node {
     pub fn note_clock(&mut self, name: &str, ahead_ms: i64, now: Timestamp) {
         let Self { clocks, members, .. } = self;
-        // One whose clock is far behind is no member: its lease seems to be over.
+        // Keep the offsets of unknown peers too: a peer whose clock is far behind looks expired, so
+        // it is not in the table.
         clocks.retain(now, |name| members.get(name).is_none_or(|member| !member.left));
         clocks.note(name, ahead_ms, now);
     }
 
-    /// How far this replica's clock is ahead of that of most, or 0 within the allowed skew. Only
-    /// the offsets of the peers that `is_trusted` accepts count. With one clock against one,
+    /// Returns how far the local clock is ahead of the median clock, or 0 if it is within the
+    /// allowed skew.
+    ///
+    /// Only the offsets of peers that `is_trusted` accepts count. In a tie between two clocks
     /// either may be right, and expiring late does less harm.
     pub fn clock_ahead_ms(&self, now: Timestamp, is_trusted: impl Fn(&str) -> bool) -> u64 {
         let off = self.clocks.off_by_more_than(self.config.skew_ms);
@@ -59,8 +66,8 @@ impl Node {
         }
         off.sort_unstable_by_key(|(_, ahead_ms)| *ahead_ms);
         let is_off = |name: &str| off.iter().any(|(known, _)| *known == name);
-        // Measured clocks count too, or a replica that is cut off would believe a single bad
-        // sample.
+        // Count measured clocks as well as awake peers, or a disconnected replica would trust a
+        // single bad sample.
         let awake = self.members.awake_peers(&self.name, now).filter(|(name, _)| !is_off(name)).count();
         let agree = 1 + awake.max(self.clocks.len() - off.len());
         let behind = off.iter().take_while(|(_, ahead_ms)| *ahead_ms < 0).count();
@@ -80,16 +87,18 @@ impl Node {
         }
     }
 
-    /// Whether this replica may not know all members, since no peer has listed them yet.
+    /// Returns whether this replica may not know all members, because no peer has sent its member
+    /// list yet.
     pub fn lacks_member_list(&self, now: Timestamp) -> bool {
         let has_founded = self.config.bootstrap_ms == 0 || self.repair.found_nobody() || self.members.len() <= 1;
         let has_heard_all = now.since_ms(Timestamp(self.incarnation)) > MEMBERS_HEARD_MS;
         !(self.members.has_list || has_founded || has_heard_all)
     }
 
-    /// `from`: the sender of the list.
+    /// Merges a received member list, and forwards new records to the overlay neighbours other than
+    /// `from`.
     pub fn take_members(&mut self, members: &Roster, from: Option<&str>, turn: &Turn<'_>) {
-        // The own record is known best here.
+        // Skip this replica's own record, for which the local copy is authoritative.
         for (name, member) in members.iter() {
             if *name != self.name && self.members.observe_told(name, member, turn.now) {
                 self.pass_on_member(name, from, turn);
@@ -110,7 +119,7 @@ impl Node {
         }
     }
 
-    /// Encoded one by one, since there may be very many.
+    /// Encodes members into frames, streaming them because the list may be very long.
     fn encode_members<'a>(
         &self,
         members: impl Iterator<Item = (&'a str, Member<'a>)>,
@@ -129,23 +138,24 @@ impl Node {
         bodies.collect()
     }
 
-    /// Forwards a new record in the overlay.
+    /// Queues a member's updated record for the overlay neighbours other than `from`.
     pub fn pass_on_member(&mut self, name: &str, from: Option<&str>, turn: &Turn<'_>) {
         if let Some(overlay) = &mut self.overlay {
             overlay.tell(name, from, turn.now);
         }
     }
 
-    /// The inbox of a member is gone. Own writes that were sent to it alone are sent to the inbox of this replica
-    /// instead, so that the broker keeps them.
+    /// Handles the loss of a member's inbox. Local writes that were sent only to that member are
+    /// redirected to this replica's inbox, so that the broker still stores them.
     pub fn lose(&mut self, name: &str, turn: &Turn<'_>) {
         if name == self.name {
             return;
         }
         self.members.forget(name);
         self.repair.lose_peer(name, turn.now);
-        // Other neighbours have received the same writes, or will request them. A frame has the number of its link, so
-        // it is of no use to them. One may be left of an overlay that this replica has left.
+        // Do not redirect to other neighbours: they have received or will request the same writes,
+        // and frame numbers are per link. Such frames can remain even after this replica has left
+        // the overlay.
         self.outbox.redirect(name, &self.name, turn.now);
         if let Some(overlay) = &mut self.overlay {
             overlay.lose(name);
@@ -158,14 +168,16 @@ impl Node {
         self.inbox_check.include(peer, self.members.get(peer).is_some_and(|member| member.complete));
     }
 
-    /// Whether this replica sent the frame, as it receives its own frames to everyone too.
+    /// Returns whether this replica sent the frame, and counts it as dropped if so. A replica also
+    /// receives its own broadcasts.
     pub fn is_own(&mut self, from: Sender<'_>) -> bool {
         let is_own = from.name() == self.name && from.record.incarnation == self.incarnation;
         self.counts.dropped.own += u64::from(is_own);
         is_own
     }
 
-    /// Notes the record and the root of the sender. Gives false if that is this replica.
+    /// Records the sender's member record and digest. Returns `false` if this incarnation sent the
+    /// frame.
     pub fn hear(&mut self, from: Sender<'_>, root: Root, turn: &mut Turn<'_>) -> bool {
         if self.is_own(from) {
             return false;
@@ -173,7 +185,7 @@ impl Node {
         self.inbox_check.count(from.bytes);
         let name = from.name();
         if name == self.name {
-            // Sent by an earlier incarnation.
+            // An earlier incarnation of this replica sent the frame.
             return true;
         }
         if self.members.observe(from.record, turn.now) {
@@ -181,7 +193,8 @@ impl Node {
         }
         let is_loading = from.root == Digest::STILL_LOADING;
         if self.loading.asleep.is_none() {
-            // A replica that still has its state from before a long freeze does not wait for others in the same situation.
+            // A replica that holds its state from before a long freeze does not wait for loading
+            // peers, which may be in the same situation.
             self.repair.hear_loading(name, is_loading, turn.now);
         }
         let is_comparable = match root {
@@ -189,15 +202,18 @@ impl Node {
             Root::Passing => self.way(turn.now) != Way::Combined,
             Root::Current => true,
         };
-        // In an overlay roots are compared separately, once there are no writes.
+        // An overlay compares digests separately, once writes have stopped.
         let is_comparable = is_comparable && self.overlay.is_none() && !is_loading;
         self.members.heard(name, from.complete, is_comparable.then_some(from.root), turn.now);
         self.repair.hear(name, turn.now);
         true
     }
 
-    /// During an outage the records of members expire although they may be alive. A TTL in format 6
-    /// would then split the cluster, so the last result holds until the replica has caught up.
+    /// Returns whether any member predates format 6 (TTL generations).
+    ///
+    /// During an outage, member records expire although the members may be alive. Writing a TTL in
+    /// format 6 would then split the cluster, so the last result holds until the replica has caught
+    /// up.
     pub fn has_older_members(&self, now: Timestamp) -> bool {
         let is_cut_off = self.outage.is_on() || self.caught_up_at().is_some_and(|at| now < at);
         (is_cut_off && self.outage.had_older_members) || self.members.without(Formats::WITH_GENERATIONS, now).is_some()

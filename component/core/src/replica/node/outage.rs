@@ -3,29 +3,31 @@
 use crate::config::Pace;
 use crate::time::Timestamp;
 
-/// A broker that answers no publish for so long counts as away: a connection can fail without notice.
+/// If the broker reports no publish outcome for this long, an outage begins. A connection can fail
+/// silently.
 const SILENCE_MS: u64 = 3_000;
 
-/// After a long outage corrections wait until the ledger and the requests of others are here.
+/// How long corrections wait after a long outage, so that the fold entries and idempotency records
+/// of peers arrive first.
 const CATCH_UP_MS: u64 = 5_000;
 
 #[derive(Debug, Default)]
 pub struct Outage {
-    /// When the first frame was published since the broker last answered.
+    /// When the first frame was published since the broker last reported an outcome.
     asked_at: Option<Timestamp>,
-    /// Since when the broker is away.
+    /// When the current outage began, or `None` if the broker is reachable.
     began: Option<Timestamp>,
-    /// When the last outage ended that was long enough for the others to fold.
+    /// The end of the last outage that was long enough for peers to fold.
     long_ended: Option<Timestamp>,
-    /// Whether an older version was a member when the replica last heard from the cluster.
+    /// Whether a member ran an older version when this replica was last connected to the cluster.
     pub had_older_members: bool,
 }
 
-/// What a successful publish shows about past outages.
+/// The state of recovery from past outages, as of a successful publish.
 pub enum Recovery {
     /// An outage has just ended that was long enough for peers to fold.
     AfterLongOutage,
-    /// Such an outage ended recently, so folding may still remove late writes.
+    /// A long outage ended recently, so folding may still remove late writes.
     CatchingUp,
     Complete,
 }
@@ -43,7 +45,8 @@ impl Outage {
         self.asked_at = None;
     }
 
-    /// When the broker stopped responding, if that was long enough ago to count as an outage.
+    /// Returns when the broker stopped responding, if that was long enough ago to count as an
+    /// outage.
     pub fn silent_since(&self, now: Timestamp) -> Option<Timestamp> {
         self.asked_at.filter(|at| now.since_ms(*at) > SILENCE_MS)
     }
@@ -52,7 +55,7 @@ impl Outage {
         self.began = Some(at);
     }
 
-    /// Notes a successful publish.
+    /// Records a successful publish, which ends any current outage.
     pub fn recover(&mut self, pace: Pace, now: Timestamp) -> Recovery {
         let long_ms = pace.wait_ms / 2;
         if self.began.take().is_some_and(|at| now.since_ms(at) > long_ms) {
@@ -63,7 +66,7 @@ impl Outage {
         if self.long_ended.is_some() { Recovery::CatchingUp } else { Recovery::Complete }
     }
 
-    /// When the replica is taken to have caught up after a long outage.
+    /// Returns when the replica is assumed to have caught up after a long outage.
     pub fn caught_up_at(&self, pace: Pace) -> Option<Timestamp> {
         self.long_ended.map(|at| at.plus_ms(CATCH_UP_MS.min(pace.wait_ms / 2)))
     }

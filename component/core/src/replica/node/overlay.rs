@@ -1,4 +1,5 @@
-//! Sending and forwarding writes along an overlay.
+//! Sends and forwards writes along an overlay, connecting `spread::overlay` to the store and the
+//! outbox.
 
 use super::Node;
 use crate::effect::Route;
@@ -11,11 +12,11 @@ use crate::wire::brief::{Brief, Head};
 use crate::wire::chunk::Chunk;
 use crate::wire::frame::{Body, OverlayDelta};
 
-/// How long the broker keeps an announcement of a place in the tree, which is repeated anyway.
+/// The broker TTL of a tree position announcement. Announcements are repeated, so they may expire.
 const GREETING_TTL_MS: u32 = 60_000;
 
 impl Node {
-    /// Updates the place in the tree, and sends what is due.
+    /// Updates this replica's position in the spanning tree, and sends the frames that are due.
     pub fn tend_overlay(&mut self, turn: &mut Turn<'_>) {
         let Self { overlay: Some(overlay), members, recent_roots, .. } = self else { return };
         let now = turn.now;
@@ -34,7 +35,7 @@ impl Node {
         self.greet(turn);
     }
 
-    /// Sends own and received writes on the links of the tree.
+    /// Sends local and forwarded writes on the links of the spanning tree.
     pub fn send_along(&mut self, turn: &Turn<'_>) {
         let Some(overlay) = &mut self.overlay else { return };
         let burst = self.outbox.burst_dots().map(|dots| self.store.extract(&dots));
@@ -48,16 +49,18 @@ impl Node {
             self.send_members(&to, &news, turn);
         }
         if let Some(chunk) = burst.filter(|_| !is_carried) {
-            // There is no neighbour. The broker keeps the writes in the inbox of this replica, and later neighbours request them.
+            // There is no neighbour, so let the broker store the writes in this replica's inbox.
+            // Future neighbours fetch them by repair.
             let (to, mut writes) = (self.name.clone(), Store::new());
             writes.join(&chunk);
             self.send_writes(&to, &writes, true, turn);
         }
     }
 
-    /// Sends writes to a neighbour. If it `carries` the burst, the last of the frames confirms own writes.
+    /// Sends writes to a neighbour. If `carries` is set, the confirm of the last frame acknowledges
+    /// the local write batch. Returns whether such a frame was sent.
     fn send_writes(&mut self, to: &str, writes: &Store, carries: bool, turn: &Turn<'_>) -> bool {
-        // Several only if single entries were so large that they fill a frame.
+        // There are several pieces only if individual entries are large enough to fill a frame.
         let pieces = writes.walk_down(Range::ALL, None, self.frame_max_bytes()).map(|piece| piece.chunk);
         let pieces: Vec<Chunk> = pieces.filter(|chunk| !chunk.is_empty()).collect();
         let last = pieces.len().saturating_sub(1);
@@ -85,7 +88,7 @@ impl Node {
         self.encode(Body::Link(OverlayDelta { number, claim, chunk }), turn)
     }
 
-    /// Sends the announcements that are due.
+    /// Sends the tree position announcements that are due.
     fn greet(&mut self, turn: &Turn<'_>) {
         let due = self.overlay.as_ref().map(|overlay| overlay.to_greet(turn.now)).unwrap_or_default();
         for to in due {
@@ -95,7 +98,7 @@ impl Node {
         }
     }
 
-    /// Announces place, lease and root to all neighbours now.
+    /// Announces the tree position, awake period and digest to all neighbours immediately.
     pub fn greet_all(&mut self, turn: &Turn<'_>) {
         if let Some(overlay) = &mut self.overlay {
             overlay.say_to_all(turn.now);
@@ -114,7 +117,8 @@ impl Node {
         }
     }
 
-    /// Sends what is queued if the chunk would not fit into the same frame: else a removal could be separated from its replacement.
+    /// Sends the queued writes first if `chunk` would not fit in the same frame. Otherwise a
+    /// removal could be split from its replacement.
     pub fn make_room(&mut self, chunk: &Chunk, turn: &Turn<'_>) {
         let Some(overlay) = &self.overlay else { return };
         let bytes = overlay::weight(chunk) + self.outbox.burst_bytes();
@@ -123,14 +127,15 @@ impl Node {
         }
     }
 
-    /// Queues the new part of a chunk for all neighbours but the one that sent it.
+    /// Queues the new part of a chunk for all neighbours except its sender.
     pub fn gather(&mut self, chunk: &Chunk, from: Option<&str>, turn: &Turn<'_>) {
         if let Some(overlay) = &mut self.overlay {
             overlay.gather(&overlay::news(&self.store, chunk), from, turn.now);
         }
     }
 
-    /// Suspects a neighbour whose frame may have been lost, unless its root shows that nothing is missing.
+    /// Schedules a repair with a neighbour after a possible frame loss, unless its digest shows
+    /// that nothing is missing.
     pub fn suspect_neighbour(&mut self, name: &str, turn: &mut Turn<'_>) {
         let told = self.overlay.as_ref().and_then(|overlay| overlay.told_by(name));
         let Some((complete, root)) = told else { return };
@@ -141,10 +146,10 @@ impl Node {
         }
     }
 
-    /// Joins or changes the overlay. An empty list leaves it.
+    /// Sets the overlay neighbours. An empty list leaves the overlay.
     pub fn link_to(&mut self, neighbours: &[String], interval_ms: u32, turn: &mut Turn<'_>) {
         if self.overlay.is_some() && neighbours.is_empty() {
-            // The links are not used any more.
+            // Flush the queued writes before the links are dropped.
             self.send_along(turn);
         }
         match &mut self.overlay {

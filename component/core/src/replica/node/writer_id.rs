@@ -1,7 +1,9 @@
-//! The writer id of this replica: a fresh one, or one that a replica has handed on when it left.
+//! Chooses this replica's writer id, which is either fresh or inherited from a replica that has
+//! left.
 //!
-//! Two replicas must never use one id. So an id is only ever moved: its sender forgets it, sends it once to one incarnation, and that
-//! accepts it once. A lost frame costs a fresh id. The successor may not exist yet, so any peer keeps the id for the next newcomer.
+//! Two replicas must never use the same id, so an id is only ever moved. The sender forgets it and
+//! sends it once to one incarnation, which accepts it once. A lost frame only costs a fresh id. The
+//! successor may not exist yet, so any peer can hold the id for the next new replica.
 
 use std::collections::BTreeMap;
 
@@ -14,32 +16,39 @@ use crate::store::RemovedTotals;
 use crate::time::{Timestamp, Turn};
 use crate::wire::frame::{Body, Handover};
 
-/// The most ids kept for successors, and the most handovers remembered.
+/// Limits on the number of spare ids held and the number of accepted handovers remembered.
 const SPARES_MAX: usize = 16;
 const ACCEPTED_MAX: usize = 1_024;
 
-/// An id that has counted in more counters is not handed on: their list would not fit the smallest frame.
+/// An id that has written to more counters than this is not transferred, since their list would not
+/// fit in the smallest frame.
 const COUNTERS_MAX: usize = 2_000;
 
-/// An offline id is used at least so long, so that a connection that comes and goes makes few of them.
+/// The minimum time for which an offline id is used, so that a flapping connection does not create
+/// many ids.
 const OFFLINE_MIN_MS: u64 = 10_000;
 
-/// Writer ids that this replica may use or hand on.
+/// Inherited writer ids that this replica may use or pass on.
 #[derive(Debug, Default)]
 pub struct Spares {
     ids: Vec<Handover>,
-    /// The numbers of the handovers so far, each with the time when its id was made.
+    /// The numbers of the accepted handovers, each with the creation time of its id. Used to reject
+    /// duplicates.
     accepted: BTreeMap<u64, Timestamp>,
-    /// Ids that were made until then are refused: their handovers may be missing in `accepted`.
+    /// Ids created up to this time are rejected, because their handovers may no longer be in
+    /// `accepted`.
     pub forgotten_until: Timestamp,
-    /// The last newcomer that got one. It sends several frames.
+    /// The last bootstrapping peer that was sent an id. It sends several frames but should get only
+    /// one id.
     last_heir: String,
-    /// Whether this replica got one as a newcomer, which it keeps for its first write.
+    /// Whether this replica received an id while bootstrapping, which it reserves for its first
+    /// write.
     is_heir: bool,
 }
 
 impl Node {
-    /// The present writer id, which is taken with the first write.
+    /// Returns the writer id for a local write, switching to a spare or fresh id if there is no
+    /// usable current one.
     pub fn own_writer(&mut self, turn: &mut Turn<'_>) -> WriterId {
         let is_offline = self.outage.is_on() && self.is_folding_understood(turn.now);
         let has_generations = !self.has_older_members(turn.now);
@@ -72,7 +81,8 @@ impl Node {
         *self.writer.id.insert(id)
     }
 
-    /// Younger than all that are being folded, even if this clock is behind.
+    /// Generates a writer id that is newer than all ids being folded, even if the local clock is
+    /// behind.
     pub fn fresh_writer(&self, turn: &mut Turn<'_>) -> WriterId {
         let id = WriterId::fresh(turn.now.max(time_of_rank(self.store.ledger().closed)), turn.chance);
         if self.has_older_members(turn.now) { id } else { id.with_generations() }
@@ -87,7 +97,8 @@ impl Node {
         self.overlay.is_none() && self.is_folding_understood(now)
     }
 
-    /// At a farewell, hands all ids to the youngest peer. Without one they are kept, in case this replica is woken again.
+    /// Transfers all writer ids to the youngest awake peer at shutdown. If there is none, the ids
+    /// are kept in case this replica is woken again.
     pub fn hand_over_writers(&mut self, turn: &mut Turn<'_>) {
         let own = self.writer.id.take();
         if !self.may_hand_over(turn.now) {
@@ -114,7 +125,7 @@ impl Node {
         (counters.len() <= COUNTERS_MAX).then_some(Handover { to: 0, number: 0, last, counters })
     }
 
-    /// Hands an id to the sender, if that is a newcomer.
+    /// Sends a spare writer id to the peer if it is bootstrapping.
     pub fn offer_writer(&mut self, to: Sender<'_>, turn: &mut Turn<'_>) {
         self.drop_old_spares(turn.now);
         let is_new = !to.complete && self.writer.spares.last_heir != to.name();

@@ -22,12 +22,12 @@ use crate::values::cell::DataType;
 use crate::values::payload::baseline::Baseline;
 use crate::wire::formats::Formats;
 
-/// The most removals of one transaction, so that it fits the smallest frame.
+/// The maximum number of removals in one transaction, so that it fits in the smallest frame.
 pub const REMOVALS_MAX: usize = 64;
 
-/// What this replica needs to make writes.
+/// The state for making local writes.
 pub struct LocalWriter {
-    /// `None` until the first write.
+    /// The current writer id, or `None` before the first write.
     pub id: Option<WriterId>,
     pub spares: Spares,
     pub clock: Clock,
@@ -48,16 +48,17 @@ impl LocalWriter {
     }
 }
 
-/// What became of operations that were applied.
+/// The result of applying a request's operations.
 pub struct Applied {
-    /// The frame that will have them; none if they changed nothing.
+    /// The frame that will carry the write, or `None` if nothing changed.
     pub after: Option<FrameId>,
-    /// Whether each of them changed anything.
+    /// For each operation, whether it changed the state.
     pub changed: Vec<bool>,
 }
 
 impl Node {
-    /// Refuses what some member would not understand, and so drop with all else in the frame. Has what is to end begin now.
+    /// Rejects operations that an older member cannot decode, since it would drop the whole frame.
+    /// Also converts relative TTLs to deadlines.
     pub fn check_formats(
         &self,
         operations: &mut [(String, DataType, Operation)],
@@ -71,7 +72,7 @@ impl Node {
         operations.iter_mut().try_for_each(|(_, _, operation)| operation.begin(now))
     }
 
-    /// Applies all operations or none.
+    /// Applies the operations atomically and queues their delta in the outbox.
     pub fn apply(
         &mut self,
         operations: Vec<(String, DataType, Operation)>,
@@ -82,7 +83,8 @@ impl Node {
     ) -> Result<Applied, Refusal> {
         let (bound, is_partial) = (self.frame_max_bytes(), self.repair.is_partial());
         let retention = self.writer.key_retention;
-        // A batch is visible as a whole, so it must fit one frame. A single removal may take several.
+        // A batch must become visible atomically, so it must fit in one frame. A single removal may
+        // span several.
         let may_cut = !is_batch && matches!(operations[..], [(.., Operation::Delete | Operation::RemoveFields(_))]);
         let is_too_large = |write: &Write<'_>| write.wire_bytes() > bound || (write.is_cut() && !may_cut);
         let run = |write: &mut Write<'_>, stamp| {
@@ -98,14 +100,16 @@ impl Node {
                 changed.push(write.changes() > changes);
             }
             if is_partial && once.is_some() && write.dropped_values().any(|(dot, ..)| dot.writer != write.writer()) {
-                // That value may be newer than a first attempt whose record has not arrived yet.
+                // The replaced value may be newer than a first attempt whose idempotency record has
+                // not arrived yet.
                 return Err(Refusal::NotYet);
             }
             once.as_ref().map_or(Ok(()), |once| once.remember(write, stamp, retention))?;
             if is_too_large(write) { Err(Refusal::BatchTooLarge) } else { Ok(changed) }
         };
         if may_cut && operations.iter().any(|(name, data_type, _)| self.store.is_large(name, *data_type)) {
-            // Otherwise the transaction would be undone and run again, to send the burst first.
+            // Flush the write batch now. Otherwise this large transaction would be rolled back and
+            // rerun after the flush.
             self.flush_all(turn);
         }
         let writer = self.own_writer(turn);
@@ -114,7 +118,8 @@ impl Node {
         Ok(Applied { after, changed })
     }
 
-    /// Runs a transaction, which is to be added to the outbox then; `None` if it changed nothing.
+    /// Runs a transaction. Returns the write that the caller must add to the outbox, or `None` if
+    /// nothing changed, and the result of `run`.
     pub fn transact<T>(
         &mut self,
         writer: WriterId,
@@ -148,8 +153,9 @@ impl Node {
                 }
                 break (Written { counts, ..Written::of_piece(last, first) }, outcome);
             }
-            // The burst is sent without this write: a frame that confirms earlier writes must still have the entries
-            // that this one replaces, since the next frame may get lost.
+            // The write does not fit, so roll it back and send the batch first. That frame
+            // acknowledges earlier writes and must still hold the entries that this write replaces,
+            // since the next frame may be lost.
             drop(write);
             self.flush_all(turn);
         };
@@ -163,13 +169,13 @@ impl Node {
         Ok((Some(made), outcome))
     }
 
-    /// Writes without a request, also into a full store. What is refused changes nothing.
+    /// Makes an internal write that ignores the store limit. If `run` fails, nothing changes.
     pub fn correct(&mut self, run: impl Fn(&mut Write<'_>) -> Result<(), Refusal>, turn: &mut Turn<'_>) {
         let writer = self.own_writer(turn);
         self.write_as(writer, run, turn);
     }
 
-    /// The same under this id.
+    /// Like `correct`, but writes under the given writer id.
     pub fn write_as(
         &mut self,
         writer: WriterId,
@@ -181,7 +187,8 @@ impl Node {
             run(write)
         };
         if let Ok((Some(made), ())) = self.transact(writer, None, run, turn) {
-            // Nothing is to be made again after a long freeze: others have the entries of this writer then, or never will.
+            // No operations are kept for reapplying after a long freeze: by then, peers either have
+            // this writer's entries or never will.
             self.outbox.add(made);
         }
     }
@@ -196,7 +203,8 @@ impl Node {
         }
     }
 
-    /// Subtracts from own totals what others have deleted.
+    /// Subtracts the amounts that peers have concurrently deleted from this writer's counter
+    /// totals.
     pub fn subtract_deleted(&mut self, turn: &mut Turn<'_>) {
         for (cell, (seq, total)) in self.writer.former_totals.take_deleted() {
             let Some(writer) = self.writer.former_totals.writer() else { return };
@@ -205,13 +213,15 @@ impl Node {
                 self.writer.former_totals.subtract(&cell, total);
                 self.correct(|write| counter::subtract_deleted(write, &cell, (seq, total)), turn);
             } else if self.store.lacks_baseline(&cell, baseline) {
-                // The same baseline as the deleting replica would write, so that it counts once.
+                // Write the same baseline as the deleting replica would, so that the amount is
+                // subtracted only once.
                 self.correct(|write| Ok(write.put(&cell.baselines(), &baseline.payload())?), turn);
             }
         }
     }
 
-    /// The last frame with own writes that are not confirmed. What has failed is sent again at once, so that there is one.
+    /// Returns the last unconfirmed frame with local writes. Failed frames are resent first, so
+    /// that the returned frame can still be confirmed.
     pub fn last_unconfirmed(&mut self, turn: &Turn<'_>) -> Option<FrameId> {
         if self.outbox.has_failed_writes() {
             self.send_again(Timestamp(u64::MAX), turn);

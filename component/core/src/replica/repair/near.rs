@@ -1,7 +1,8 @@
-//! Repair between replicas with nearly equal states, in few bytes for each difference.
+//! Fast-path repair between replicas with nearly equal states, which costs a few bytes per
+//! difference.
 //!
-//! The answering side responds only if the root of the other state proves the whole difference. Else the request is
-//! repeated in the long form, which [`crate::repair::serve`] answers.
+//! The responder sends the difference only if the requester's digest proves it complete. Otherwise
+//! the requester falls back to the full request, which [`crate::repair::serve`] handles.
 
 use super::{ANSWER_MS, AntiEntropy, compare};
 use crate::effect::Route;
@@ -37,13 +38,14 @@ impl AntiEntropy {
         node.send_encoded(Route::One(from.name().to_owned()), body, Some(ANSWER_MS));
     }
 
-    /// Applies what a request shows about the state of its sender.
+    /// Applies the information that a fast-path request reveals about the requester's state.
     fn learn(&mut self, node: &mut Node, difference: Difference, from: Sender<'_>, turn: &mut Turn<'_>) {
         if difference.knows_more {
             return compare::expect_news(node, from, turn);
         }
         if !difference.gone_there.is_empty() {
-            // All their replacements are here.
+            // The requester has no unknown writes, so all replacements for its removals are already
+            // here.
             node.store.remove(difference.gone_there);
             node.recent_roots.note(node.store.root());
             self.has_gained = true;
@@ -78,7 +80,8 @@ impl AntiEntropy {
     }
 }
 
-/// The response, and the difference, if that is certain.
+/// Computes the fast-path response and the difference between the states. Returns `None` if the
+/// requester's digest does not confirm the difference.
 fn find_near(node: &Node, want: &Want, root: Digest, turn: &Turn<'_>) -> Option<(Said, Difference)> {
     if root == node.store.root() {
         return Some((Said::Missed(Brief::default()), Difference::default()));
@@ -108,14 +111,15 @@ fn find_near(node: &Node, want: &Want, root: Digest, turn: &Turn<'_>) -> Option<
     }
 }
 
-/// Numbers the dots by their place in the request, from 1, as if one writer had made them.
+/// Replaces each dot by its 1-based index in the request, as if a single writer had created them
+/// all.
 fn told_by_place(chunk: Chunk, asked: &[Dot], era: Era) -> Brief {
     if chunk.is_empty() {
         return Brief::default();
     }
     let place = |writer, seq| {
         let place = asked.binary_search(&Dot { writer, seq: Seq(seq) });
-        place.expect("only dots of the question are told") as u64 + 1
+        place.expect("the chunk holds only requested dots") as u64 + 1
     };
     let (mut context, mut entries) = (Intervals::default(), ChunkEntries::new());
     for ChunkPart { writer, context: told, entries: live } in chunk.parts {
@@ -128,7 +132,7 @@ fn told_by_place(chunk: Chunk, asked: &[Dot], era: Era) -> Brief {
     Brief { cells: chunk.cells, parts: vec![(one, context, entries)], check: 0 }
 }
 
-/// The reverse of [`told_by_place`]. `None`: there are more dots than were requested.
+/// Reverses [`told_by_place`]. Returns `None` if the response has more dots than were requested.
 fn told_by_dot(brief: Brief, asked: &[Dot]) -> Option<Chunk> {
     let mut chunk = Chunk { cells: brief.cells, parts: Vec::new() };
     for (_, context, entries) in brief.parts {
@@ -141,7 +145,7 @@ fn told_by_dot(brief: Brief, asked: &[Dot]) -> Option<Chunk> {
             if chunk.parts.last().is_none_or(|part| part.writer != writer) {
                 chunk.parts.push(ChunkPart { writer, context: Intervals::default(), entries: ChunkEntries::new() });
             }
-            let part = chunk.parts.last_mut().expect("there is one by now");
+            let part = chunk.parts.last_mut().expect("a part exists for this writer");
             part.context.insert(seq);
             part.entries.extend(entries.next_if(|entry| entry.seq == place).map(|entry| ChunkEntry { seq, ..entry }));
         }

@@ -1,4 +1,4 @@
-//! A link of an overlay: the latest frame of the neighbour, and what is to be sent to it.
+//! The state of one overlay link: the neighbour's latest announcement and the data queued for it.
 
 use std::collections::BTreeSet;
 
@@ -11,33 +11,34 @@ use crate::wire::frame::{self, Claim};
 
 pub struct Parcel {
     pub to: String,
-    /// Their join, without the state of this replica.
+    /// The join of the queued chunks, kept apart from the local state.
     pub writes: Store,
     pub news: News,
 }
 
 pub(super) struct NeighbourState {
-    // Of the neighbour:
-    /// The incarnation that was last heard.
+    // State received from the neighbour.
+    /// The incarnation in the neighbour's latest frame.
     incarnation: Option<u64>,
     heard_at: Timestamp,
-    /// Its place in the tree; `None`: it is left out of the tree.
+    /// The neighbour's tree position, or `None` if it is excluded from the tree.
     pub(super) claim: Option<Claim>,
     received: u64,
     pub(super) complete: bool,
     pub(super) root: Option<Digest>,
-    /// Since when both roots are unchanged and differ, and the root of this replica then.
+    /// Since when the two digests have differed without changing, and the local digest at that
+    /// time.
     pub(super) differs_since: Option<(Timestamp, Digest)>,
     agreed_at: Timestamp,
-    // Of this replica:
+    // State for sending to the neighbour.
     number: u64,
     pub(super) told: Option<Claim>,
     pub(super) say_at: Timestamp,
     pub(super) is_branch: bool,
-    /// The join of the writes to send, without the state of this replica: each chunk has a removal together with its
-    /// replacement, and so has their join.
+    /// The join of the chunks to send, kept apart from the local state. Each chunk holds a removal
+    /// together with its replacement, and so does their join.
     pub(super) gathered: Store,
-    /// An upper bound for `gathered`, in bytes.
+    /// An upper bound on the encoded size of `queued`, in bytes.
     pub(super) weight: usize,
     pub(super) news: News,
     pub(super) knows: BTreeSet<WriterId>,
@@ -69,7 +70,8 @@ impl NeighbourState {
         self.number
     }
 
-    /// Gives whether this incarnation of the neighbour is new here, and whether an earlier frame may be missing.
+    /// Updates the link from a received frame. Returns whether the neighbour's incarnation is new,
+    /// and whether an earlier frame may have been lost.
     pub(super) fn hear(
         &mut self,
         incarnation: u64,
@@ -79,7 +81,7 @@ impl NeighbourState {
         now: Timestamp,
     ) -> (bool, bool) {
         if self.incarnation.is_some_and(|known| known > incarnation) {
-            // A late frame of an earlier incarnation.
+            // Ignore a late frame from an earlier incarnation.
             return (false, false);
         }
         let is_new_life = self.incarnation != Some(incarnation);
@@ -92,7 +94,7 @@ impl NeighbourState {
         self.heard_at = now;
         let expected = self.received + u64::from(!frame.chunk.is_empty());
         if frame.number < expected && !is_new_life {
-            // A late or repeated frame.
+            // Ignore a reordered or duplicate frame.
             return (false, false);
         }
         self.received = frame.number;
@@ -107,7 +109,7 @@ impl NeighbourState {
         (is_new_life, is_new_life || frame.number > expected)
     }
 
-    /// The neighbour is gone, or has a new incarnation.
+    /// Resets the link because the neighbour is gone or has a new incarnation.
     pub(super) fn forget(&mut self) {
         self.claim = None;
         self.root = None;
@@ -120,11 +122,12 @@ impl NeighbourState {
     pub(super) fn stood_still(&mut self, pause_ms: u64, now: Timestamp) {
         self.heard_at = self.heard_at.plus_ms(pause_ms).min(now);
         self.say_at = now;
-        // It may have dropped this link meanwhile, and left out frames.
+        // The neighbour may have dropped this link during the pause, so make its next frame look
+        // like a gap.
         self.received = self.received.saturating_sub(1);
     }
 
-    /// Corrects times in the future, after the clock was set back.
+    /// Clamps timestamps that lie in the future because the clock was set back.
     pub(super) fn mind_clock(&mut self, now: Timestamp, say_ms: u64) {
         self.heard_at = self.heard_at.min(now);
         self.agreed_at = self.agreed_at.min(now);
@@ -136,14 +139,14 @@ impl NeighbourState {
         now.since_ms(self.heard_at) > silent_ms
     }
 
-    /// Leaves out a frame number, which the neighbour takes for a loss.
+    /// Skips a frame number, which the neighbour interprets as a lost frame.
     pub(super) fn skip(&mut self) {
         self.number += 1;
     }
 
     pub(super) fn set_branch(&mut self, is_branch: bool) {
         if is_branch && !self.is_branch {
-            // Earlier writes were not sent on this link.
+            // Earlier writes were not sent on this link, so make the neighbour start a repair.
             self.skip();
         }
         if !is_branch {
@@ -156,7 +159,8 @@ impl NeighbourState {
         self.is_branch = is_branch;
     }
 
-    /// Whether both roots have differed unchanged for the first time span, or never agreed for the second.
+    /// Returns whether to start a repair: the digests have differed without changing for
+    /// `stable_ms`, or have not matched for `max_ms`.
     pub(super) fn differs(
         &mut self,
         own: Digest,
@@ -205,7 +209,8 @@ impl NeighbourState {
         self.number
     }
 
-    /// The place in the tree to announce: always in a frame without writes, else only if it has changed.
+    /// Returns the tree position to include in the next frame. A frame with writes includes it only
+    /// if it has changed.
     pub(super) fn tell_claim(&mut self, claim: Claim, has_writes: bool) -> Option<Claim> {
         let is_news = !has_writes || self.told.as_ref() != Some(&claim);
         self.told = Some(claim.clone());

@@ -1,21 +1,23 @@
-//! The spanning tree of an overlay: the root of the tree, the distance to it, and the parent.
+//! Maintains a replica's position in the overlay's spanning tree: the tree root, the distance to
+//! it, and the parent.
 //!
-//! The replica with the least name is the root. It counts *beats*, which all pass on. A neighbour can become the parent
-//! only if it has received a later beat than this replica, or the same one at a smaller distance than this replica ever
-//! had for it. So no replica becomes a child of its own descendants, whatever frames are lost: this is the feasibility
-//! condition of Babel (RFC 8966, section 2.4), with beats for its sequence numbers.
+//! The replica with the smallest name is the root. It numbers its *heartbeats*, which all replicas
+//! pass on. A neighbour can become the parent only if it has a later heartbeat than this replica,
+//! or the same one at a smaller distance than this replica ever had for it. A replica therefore
+//! never becomes a child of its own descendant, even if frames are lost. This is the feasibility
+//! condition of Babel (RFC 8966, section 2.4), with heartbeats as sequence numbers.
 
 use std::collections::BTreeMap;
 
 use crate::time::Timestamp;
 use crate::wire::frame::Claim;
 
-/// The greatest distance from a root.
+/// The maximum distance from the tree root, in links.
 const DISTANCE_MAX: u32 = 1_000;
-/// The most roots whose beats are remembered.
+/// The maximum number of tree roots whose heartbeats are remembered.
 const ROOTS_MAX: usize = 64;
 
-/// The latest beat of a root, and the least distance at which it was received.
+/// The latest heartbeat of a tree root, and the smallest distance that this replica had for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Told {
     beat: u64,
@@ -31,21 +33,22 @@ pub struct Tree {
     distance: u32,
     parent: Option<String>,
     told: BTreeMap<String, Told>,
-    /// The beat that this replica is at as a root.
+    /// The heartbeat number that this replica announces while it is the tree root.
     own_beat: u64,
-    /// When the next one is due.
+    /// When to next increment `own_heartbeat`.
     beat_at: Timestamp,
 }
 
 impl Tree {
-    /// A tree of one replica. The first beat is the time, so that it is later than those of earlier incarnations.
+    /// Creates a tree with this replica as its only node. The first heartbeat number is the current
+    /// time, so it exceeds those of earlier incarnations.
     pub fn new(own: String, now: Timestamp) -> Self {
         let root = own.clone();
         let told = BTreeMap::new();
         Self { own, root, beat: now.0, distance: 0, parent: None, told, own_beat: now.0, beat_at: now }
     }
 
-    /// `None`: this replica is the root.
+    /// Returns the name of the parent, or `None` if this replica is the tree root.
     pub fn parent(&self) -> Option<&str> {
         self.parent.as_deref()
     }
@@ -55,8 +58,9 @@ impl Tree {
         Claim { root: self.root.clone(), beat: self.beat, distance: self.distance, is_child }
     }
 
-    /// Updates the place by the claims of live neighbours. Beats of roots are remembered for `memory_ms`; as a root
-    /// this replica beats every `beat_ms`.
+    /// Chooses the parent from the positions that live neighbours have announced. The heartbeats of
+    /// tree roots are remembered for `memory_ms`. As the root, this replica increments its
+    /// heartbeat every `heartbeat_ms`.
     pub fn choose<'a>(
         &mut self,
         claims: impl Iterator<Item = (&'a str, &'a Claim)>,
@@ -65,7 +69,7 @@ impl Tree {
         now: Timestamp,
     ) {
         self.told.retain(|_, told| now.since_ms(told.at) <= memory_ms);
-        // Among equal claims the present parent is preferred.
+        // Among equally good candidates, prefer the current parent.
         let rank = |name: &str, claim: &Claim, parent: Option<&str>| {
             (claim.root.clone(), claim.distance, parent != Some(name), name.to_owned())
         };
@@ -106,7 +110,7 @@ impl Tree {
             .is_none_or(|told| claim.beat > told.beat || (claim.beat == told.beat && claim.distance < told.distance))
     }
 
-    /// Whether this is the present parent with an unchanged claim.
+    /// Returns whether `name` is the current parent and its position is unchanged.
     fn is_kept(&self, name: &str, claim: &Claim) -> bool {
         self.parent.as_deref() == Some(name)
             && claim.root == self.root
@@ -124,7 +128,7 @@ impl Tree {
             told.distance = told.distance.min(distance);
         }
         if self.told.len() > ROOTS_MAX {
-            // The greatest name is the least likely root.
+            // Evict the greatest name, which is the least likely to become the root.
             self.told.pop_last();
         }
     }
@@ -155,7 +159,7 @@ mod tests {
         assert_eq!(chosen, ("a".to_owned(), 4, Some("q".to_owned())));
         let chosen = choose(&mut tree, &[("q", &far), ("x", &near), ("y", &near)], 3);
         assert_eq!(chosen, ("a".to_owned(), 2, Some("x".to_owned())));
-        // One that is as good is no reason to change.
+        // An equally good candidate does not replace the current parent.
         let chosen = choose(&mut tree, &[("b", &near), ("x", &near)], 4);
         assert_eq!(chosen, ("a".to_owned(), 2, Some("x".to_owned())));
         assert!(tree.claim_for("x").is_child && !tree.claim_for("b").is_child);
@@ -172,7 +176,8 @@ mod tests {
         let later = claim("a", 6, 7);
         let chosen = choose(&mut tree, &[("c", &child), ("d", &later)], 3);
         assert_eq!(chosen, ("a".to_owned(), 8, Some("d".to_owned())));
-        // What was told is forgotten in the end: a root that began anew with a clock that went back is not shut out.
+        // Heartbeats are eventually forgotten, so a root that restarted with an earlier clock is
+        // accepted again.
         let older = claim("a", 1, 0);
         assert_eq!(choose(&mut tree, &[("d", &older)], 4).2, None);
         assert_eq!(choose(&mut tree, &[("d", &older)], 5 + MEMORY_MS).2, Some("d".to_owned()));
