@@ -1,4 +1,4 @@
-//! One life of a replica in virtual time, with what its host keeps of it.
+//! An actor is one incarnation of a replica in virtual time, plus the host's bookkeeping for it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,70 +10,71 @@ use dayfly_core::time::Timestamp;
 use crate::broker::Message;
 use crate::life::Life;
 
-/// How long an actor without a lease of its own says that it is awake. It is prolonged at half of it.
+/// The default awake period of an actor, in milliseconds. It is renewed when half has passed.
 pub const LEASE_MS: u64 = 3_600_000;
 
-/// Where an actor is in its life.
+/// The lifecycle phase of an actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// It receives, is asked and ticks.
+    /// The actor receives frames, handles requests and is ticked.
     Awake,
-    /// It has suspended, and hears only what became of its frames.
+    /// The actor has suspended, and only receives the publish outcomes of its frames.
     Suspending,
-    /// It does nothing at all.
+    /// The actor is paused and receives no calls.
     Frozen,
-    /// It never does anything again.
+    /// The actor has stopped permanently.
     Dead,
 }
 
-/// One life of a replica, with what its host keeps of it.
+/// One incarnation of a replica, with the state that its simulated host tracks.
 pub struct Actor {
-    /// What the scenario calls it.
+    /// The label by which the scenario refers to the replica.
     pub label: String,
-    /// Its name, as `start` gave it.
+    /// The replica's name, as returned by `start`.
     pub name: String,
-    /// Its configuration.
+    /// The replica's configuration.
     pub config: Config,
-    /// Its inbox's bound.
+    /// The capacity of the replica's inbox in bytes.
     pub inbox_bytes: usize,
-    /// Where it is in its life.
+    /// The current lifecycle phase.
     pub phase: Phase,
-    /// By how much its clock is ahead of the true time.
+    /// The offset of the replica's clock from the true time, in milliseconds. Positive is ahead.
     pub clock_ms: i64,
-    /// How long it says that it is awake; none: [`LEASE_MS`], prolonged.
+    /// The announced awake period in milliseconds. `None` means [`LEASE_MS`], renewed
+    /// automatically.
     pub lease_ms: Option<u64>,
-    /// The instance.
+    /// The replica instance under test.
     pub(crate) life: Box<dyn Life>,
-    /// When to prolong the awake period.
+    /// The time at which the awake period is next renewed.
     pub(crate) renew: Timestamp,
-    /// When it asked to be ticked, by its own clock.
+    /// The time of the tick that the replica requested, by the replica's clock.
     pub(crate) next_tick: Option<Timestamp>,
-    /// When it was last ticked.
+    /// The time of the replica's latest tick.
     pub(crate) ticked: Option<Timestamp>,
-    /// Whether it takes frames for anyone.
+    /// Whether the replica consumes the `anyone` queue.
     pub(crate) serves_anyone: bool,
-    /// Whether it said that it has nothing to do.
+    /// Whether the replica last reported that it has no pending work.
     pub(crate) quiet: bool,
-    /// How many bodies were given to `receive` since the start.
+    /// The number of frames passed to `receive` since the start.
     pub(crate) received: u64,
-    /// The messages of the queue `combiner` that are not acknowledged, with their numbers among all that were received.
+    /// Unacknowledged messages from the `combiner` queue, each with its value of `received`.
     pub(crate) taken: VecDeque<(u64, Message)>,
-    /// The ids of all frames that it returned.
+    /// The ids of all frames that the replica has emitted.
     pub(crate) ids: BTreeSet<FrameId>,
-    /// Frames of which the broker has not yet said what became of them.
+    /// Published frames whose outcome the broker has not reported yet.
     pub outstanding: BTreeSet<FrameId>,
-    /// Frames that answers wait for and that no call has returned yet.
+    /// Frames that a response waits for, but that the replica has not emitted yet.
     pub awaited: BTreeSet<FrameId>,
-    /// Frames that answers wait for and that are with the broker.
+    /// Frames that a response waits for, and that are published but not yet confirmed.
     pub(crate) unconfirmed: BTreeSet<FrameId>,
-    /// The verdicts that came.
+    /// The publish outcomes received so far, by frame.
     pub verdicts: BTreeMap<FrameId, Verdict>,
-    /// All that it published.
+    /// The route and body of every frame that the replica has published, oldest first.
     pub published: Vec<(RouteKind, Vec<u8>)>,
 }
 
 impl Actor {
-    /// A life that has just begun, with its clock right; it is frozen until it wakes.
+    /// Wraps a newly started instance. The actor begins frozen, with a correct clock.
     pub(crate) fn new(label: &str, life: Box<dyn Life>, config: Config, inbox_bytes: usize) -> Self {
         Self {
             label: label.to_owned(),

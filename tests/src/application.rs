@@ -1,4 +1,4 @@
-//! The application for Spin in a process of its own: under this repository's platform, or under the real `spin up`.
+//! Runs Dayfly's Spin application in a child process, under `spin-emulator` or the real `spin up`.
 
 use std::env;
 use std::fs;
@@ -20,29 +20,29 @@ use crate::node::broker_url;
 use crate::status::Status;
 use dayfly_test_support::port::free_port;
 
-/// What the test command tells (xtask/src/spin.rs): the folder of the application for the newer Spin.
+/// The environment variable with the directory of the Spin 4.1 package. Set by xtask/src/spin.rs.
 const PACKAGE_VARIABLE: &str = "DAYFLY_SPIN_PACKAGE";
-/// Names the program `spin`, where there is one.
+/// The environment variable with the path of the `spin` binary, if it is installed.
 const SPIN_VARIABLE: &str = "DAYFLY_SPIN";
 const POLL: Duration = Duration::from_millis(20);
 
-/// What runs applications.
+/// The runtime that hosts a Spin application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Platform {
-    /// `spin-emulator`, of this repository.
+    /// This repository's `spin-emulator`.
     Ours,
-    /// `spin up`.
+    /// The real Spin, started with `spin up`.
     Real,
 }
 
 impl Platform {
-    /// Why it cannot be had.
+    /// Returns the reason why this runtime is unavailable, or `None` if it can be used.
     pub fn absence(self) -> Option<&'static str> {
         (self == Self::Real && env::var_os(SPIN_VARIABLE).is_none()).then_some("no spin: set DAYFLY_SPIN")
     }
 
-    /// The arguments that replace an instance after so many requests. The emulator then drops its
-    /// background work, as Spin 4.0 does.
+    /// Returns the arguments that recycle an instance after `requests` requests. The emulator then
+    /// drops the instance's background work, as Spin 4.0 does.
     pub fn recycling_after(self, requests: &str) -> Vec<&str> {
         match self {
             Self::Ours => vec!["--drop-background-work", "--max-requests", requests],
@@ -51,19 +51,20 @@ impl Platform {
     }
 }
 
-/// Where an application's key-value store is. It outlives the application's processes, and goes when it is dropped.
+/// A temporary directory for an application's key-value store. It survives restarts of the
+/// application, and is deleted on drop.
 #[derive(Debug)]
 pub struct StateFolder(ScratchPath);
 
 impl StateFolder {
-    /// A new one.
+    /// Creates an empty state directory.
     pub fn new() -> Result<Self> {
         let folder = ScratchPath::new("spin");
         fs::create_dir_all(folder.join("state"))?;
         Ok(Self(folder))
     }
 
-    /// The folder that the store is in.
+    /// Returns the path of the key-value store.
     pub fn state(&self) -> PathBuf {
         self.0.join("state")
     }
@@ -73,7 +74,7 @@ impl StateFolder {
     }
 }
 
-/// An application that runs. Dropping it kills the platform's process, with all instances.
+/// A running Spin application. Dropping it kills the runtime process and all its instances.
 #[derive(Debug)]
 pub struct Application {
     child: Child,
@@ -82,12 +83,13 @@ pub struct Application {
 }
 
 impl Application {
-    /// Starts one of this cluster at the tests' broker, with further variables, and waits until it is served.
+    /// Starts an application that joins `cluster` on the test broker, and waits until it listens.
+    /// `variables` sets additional Spin variables.
     pub fn start(platform: Platform, cluster: &str, state: &StateFolder, variables: &[(&str, &str)]) -> Result<Self> {
         Self::start_in_cluster(platform, cluster, state, variables, &[])
     }
 
-    /// Like [`Self::start`], with further arguments for the platform.
+    /// Like [`Self::start`], with additional command-line arguments for the Spin runtime.
     pub fn start_in_cluster(
         platform: Platform,
         cluster: &str,
@@ -101,7 +103,8 @@ impl Application {
         Self::start_with(platform, state, &[&usual[..], variables].concat(), arguments)
     }
 
-    /// The same with these variables alone, and with further arguments of the platform.
+    /// Starts an application with only the given variables and runtime arguments, and waits until
+    /// it listens.
     pub fn start_with(
         platform: Platform,
         state: &StateFolder,
@@ -119,23 +122,24 @@ impl Application {
         }
         let (told, stderr) = (state.0.join("platform.told"), log);
         command.stdin(Stdio::null()).stdout(fs::File::create(&told)?).stderr(stderr);
-        // `spin up` runs another process: a signal is to reach both.
+        // `spin up` spawns a child process. A process group lets one signal reach both.
         let child = command.process_group(0).spawn().with_context(|| format!("{:?}", command.get_program()))?;
         let mut application = Self { child, url: format!("http://127.0.0.1:{port}"), control: None };
-        // The first one compiles the application.
+        // Allow extra time, because the first start compiles the application.
         let until = Instant::now() + 5 * TIMEOUT;
         let log = || fs::read_to_string(state.log()).unwrap_or_default();
         while !application.is_served(platform, &told, port)? {
             if let Some(ended) = application.child.try_wait()? {
-                bail!("the platform has ended: {ended}: {}", log());
+                bail!("the Spin runtime exited: {ended}: {}", log());
             }
-            ensure!(Instant::now() < until, "the platform does not listen: {}", log());
+            ensure!(Instant::now() < until, "the Spin runtime is not listening: {}", log());
             thread::sleep(POLL);
         }
         Ok(application)
     }
 
-    /// Whether it is; if so, where is known from then on.
+    /// Returns whether the application is listening. For the emulator, also records the addresses
+    /// that it printed.
     fn is_served(&mut self, platform: Platform, told: &Path, port: u16) -> Result<bool> {
         if platform == Platform::Real {
             return Ok(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_ok());
@@ -149,80 +153,82 @@ impl Application {
         Ok(true)
     }
 
-    /// Where it is served.
+    /// Returns the application's base URL.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// The number of its platform's process. Of the real Spin it is the one that runs the other.
+    /// Returns the runtime's process id. For the real Spin, this is the parent of the serving
+    /// process.
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// How its platform's process has ended, if it has.
+    /// Returns the runtime's exit status, or `None` if it is still running.
     pub fn ended(&mut self) -> Result<Option<std::process::ExitStatus>> {
         Ok(self.child.try_wait()?)
     }
 
-    /// A client of it.
+    /// Creates an HTTP client for the application.
     pub fn client(&self) -> Result<Client> {
         Client::new(&self.url)
     }
 
-    /// Asks it.
+    /// Sends `request` to the application and returns the response.
     pub fn ask(&self, request: &Request) -> Result<Answer> {
         self.client()?.ask(request)
     }
 
-    /// Reads from it.
+    /// Sends a GET request for `path` to the application.
     pub fn get(&self, path: &str) -> Result<Answer> {
         self.client()?.get(path)
     }
 
-    /// Writes to it.
+    /// Sends a POST request with a JSON body to the application.
     pub fn post(&self, path: &str, body: &Value) -> Result<Answer> {
         let headers = [("content-type".to_owned(), b"application/json".to_vec())];
         self.client()?.send("POST", path, &headers, body.to_string().as_bytes())
     }
 
-    /// The status of the replica that happens to answer.
+    /// Returns the status of whichever instance handles the request.
     pub fn status(&self) -> Result<Status> {
         let answer = self.get("/v1/status")?;
         ensure!(answer.status == 200, "{} {}", answer.status, String::from_utf8_lossy(&answer.body));
-        serde_json::from_slice(&answer.body).context("the status is not as docs/reference/http-api.md has it")
+        serde_json::from_slice(&answer.body).context("the status does not match docs/reference/http-api.md")
     }
 
-    /// Keeps an instance awake by a linger request, and waits until that is over. Gives its lines.
+    /// Keeps an instance awake for `seconds` with a linger request, and returns the status lines
+    /// that it streamed.
     pub fn linger(&self, seconds: u64) -> Result<Vec<Value>> {
         linger(&mut self.client()?, seconds)
     }
 
-    /// Keeps an instance awake by a linger request, and waits for nothing.
+    /// Sends a linger request in the background, which keeps an instance awake for `seconds`.
     pub fn begin_linger(&self, seconds: u64) -> Result<()> {
         let mut client = self.client()?;
-        // It ends with the application, and then as it likes.
+        // The result is ignored, since the request may fail when the application is stopped.
         thread::spawn(move || linger(&mut client, seconds));
         Ok(())
     }
 
-    /// Waits until a replica of it has the whole database, as far as it can know.
+    /// Waits until one of the application's replicas reports that it has finished bootstrapping.
     pub fn await_filled(&self) -> Result<()> {
         let until = Instant::now() + TIMEOUT;
         while !self.status()?.complete {
-            ensure!(Instant::now() < until, "it is not filled: {:?}", self.status()?);
+            ensure!(Instant::now() < until, "the replica did not finish bootstrapping: {:?}", self.status()?);
             thread::sleep(POLL);
         }
         Ok(())
     }
 
-    /// What the platform has counted. Only ours counts.
+    /// Returns the runtime's metrics. Only the emulator supports this.
     pub fn stats(&self) -> Result<Value> {
         let answer = self.control()?.get("/stats")?;
         ensure!(answer.status == 200, "{answer:?}");
         Ok(serde_json::from_slice(&answer.body)?)
     }
 
-    /// Has the platform drop all instances. Only ours does that when it is told to.
+    /// Makes the runtime drop all instances. Only the emulator supports this.
     pub fn evict(&self) -> Result<()> {
         let answer = self.control()?.send("POST", "/evict", &[], b"")?;
         ensure!(answer.status < 300, "{answer:?}");
@@ -230,20 +236,20 @@ impl Application {
     }
 
     fn control(&self) -> Result<Client> {
-        Client::new(self.control.as_deref().context("this platform tells nothing")?)
+        Client::new(self.control.as_deref().context("only the emulator has a control server")?)
     }
 
-    /// Stops it, with all instances.
+    /// Freezes the runtime and all its instances with SIGSTOP.
     pub fn freeze(&self) -> Result<()> {
         self.signal("STOP")
     }
 
-    /// Lets it go on.
+    /// Resumes the frozen runtime with SIGCONT.
     pub fn thaw(&self) -> Result<()> {
         self.signal("CONT")
     }
 
-    /// Kills it at once, with all instances.
+    /// Kills the runtime and all its instances with SIGKILL.
     pub fn kill(mut self) -> Result<()> {
         self.signal("KILL")?;
         self.child.wait()?;
@@ -253,14 +259,14 @@ impl Application {
     fn signal(&self, signal: &str) -> Result<()> {
         let group = format!("-{}", self.child.id());
         let sent = Command::new("kill").args([&format!("-{signal}"), "--", &group]).status()?;
-        ensure!(sent.success(), "no {signal} can be sent to it");
+        ensure!(sent.success(), "cannot send {signal} to the Spin runtime");
         Ok(())
     }
 }
 
 impl Drop for Application {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // Do not signal a process that has already exited.
         if matches!(self.child.try_wait(), Ok(None)) {
             let _ = self.signal("KILL");
             let _ = self.child.wait();
@@ -268,10 +274,11 @@ impl Drop for Application {
     }
 }
 
-/// The address of a broker, as Spin compares it: of names it takes the one that it would connect to.
+/// Resolves a broker URL to `IP:PORT`, the form that Spin's outbound allow list matches. A host
+/// name resolves to its first address.
 ///
 /// # Errors
-/// The URL names no host, or one that there is not.
+/// Fails if the URL has no host or the host cannot be resolved.
 pub fn broker_address(url: &str) -> Result<String> {
     let (_, rest) = url.split_once("://").context("no scheme in the URL")?;
     let host = rest.rsplit('@').next().and_then(|rest| rest.split(['/', '?']).next()).context("no host in the URL")?;
@@ -293,7 +300,7 @@ fn package() -> Result<PathBuf> {
         .into())
 }
 
-/// The platform of this repository: the program stands beside the folder in which cargo put this test.
+/// Returns the command for `spin-emulator`, which cargo builds next to the test's directory.
 fn ours() -> Result<Command> {
     let own = env::current_exe()?;
     let mut folders = own.ancestors().skip(1).take(2);
@@ -306,7 +313,7 @@ fn ours() -> Result<Command> {
     Ok(command)
 }
 
-/// `spin up` with the application for its release, and the port that it is to listen at.
+/// Returns the `spin up` command for the package that matches the installed Spin, and a free port.
 fn real() -> Result<(Command, u16)> {
     let spin = env::var_os(SPIN_VARIABLE).with_context(|| format!("{SPIN_VARIABLE} names no program"))?;
     let version = Command::new(&spin).arg("--version").output().with_context(|| format!("{spin:?}"))?;

@@ -1,4 +1,4 @@
-//! What the benchmarks that are programs of their own have in common.
+//! Command-line arguments and helpers shared by the standalone benchmark binaries.
 
 use std::fs;
 
@@ -21,18 +21,18 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Whether the measurement of this name is asked for.
+    /// Returns whether the measurement called `name` passes the filter.
     pub fn takes(&self, name: &str) -> bool {
         self.filter.as_ref().is_none_or(|filter| name.contains(filter.as_str()))
     }
 }
 
-/// The keys with which frames are sealed, if the variable `DAYFLY_CLUSTER_KEYS` has any.
+/// Returns the frame encryption keys from `DAYFLY_CLUSTER_KEYS`, or `None` if it is unset or empty.
 pub fn cluster_keys() -> Option<String> {
     std::env::var("DAYFLY_CLUSTER_KEYS").ok().filter(|keys| !keys.is_empty())
 }
 
-/// How many processes waited for a core in the last minute, if the system tells.
+/// Returns the system's one-minute load average, or `None` if it is unavailable.
 pub fn load_average() -> Option<f64> {
     fs::read_to_string("/proc/loadavg").ok()?.split(' ').next()?.parse().ok()
 }

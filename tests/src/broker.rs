@@ -1,5 +1,5 @@
-//! A message broker in memory and in virtual time, with the routes of wit/types.wit and the faults of a scenario: the
-//! inboxes, partitions, and what becomes of the next deliveries.
+//! An in-memory message broker that runs in virtual time. It implements the routes of wit/types.wit
+//! and the faults that scenarios inject: partitions, and dropped, duplicated or delayed deliveries.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -8,52 +8,52 @@ use dayfly_conformance::act::{Fault, Mood, Partition, RouteKind};
 use dayfly_core::effect::{Frame, Route, Verdict};
 use dayfly_core::time::Timestamp;
 
-/// Identifies an actor (one life of a replica) in its world.
+/// The index of an actor (one incarnation of a replica) in the simulated cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ActorId(pub usize);
 
-/// A queue of the broker.
+/// Identifies a queue on the broker.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Queue {
-    /// The inbox of the replica of this name.
+    /// The inbox of the replica with this name.
     Inbox(String),
-    /// The queue of competing consumers.
+    /// The queue whose messages go to any one of its competing consumers.
     Anyone,
-    /// The queue with a single active consumer.
+    /// The combiner's queue, which has a single active consumer.
     Combiner,
 }
 
-/// A message on its way to a queue, or in one.
+/// A message that is in flight or queued.
 #[derive(Clone, Debug)]
 pub struct Message {
-    /// Who published it.
+    /// The actor that published the message.
     pub from: ActorId,
-    /// The publisher's label.
+    /// The publisher's label in the scenario.
     pub sender: String,
-    /// The cluster whose queues it is for.
+    /// The cluster that owns the destination queue.
     pub cluster: String,
-    /// Where it goes.
+    /// The destination queue.
     pub queue: Queue,
-    /// By which route it was sent.
+    /// The route on which the frame was published.
     pub route: RouteKind,
-    /// The frame's body.
+    /// The encoded frame.
     pub body: Arc<[u8]>,
-    /// After this time it may be dropped.
+    /// The time after which the message may be dropped, or `None` if it has no TTL.
     pub expires: Option<Timestamp>,
 }
 
-/// What a fault makes of one delivery.
+/// The effect of the injected faults on one delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// It arrives.
+    /// The message is delivered normally.
     Arrives,
-    /// It is lost.
+    /// The message is dropped.
     Lost,
-    /// It arrives, and once more after so many milliseconds.
+    /// The message is delivered, and delivered again after this many milliseconds.
     Twice(u64),
-    /// It arrives so many milliseconds later.
+    /// The message is delayed by this many milliseconds.
     Late(u64),
-    /// It waits for the end of the partition.
+    /// The message is held until the partition heals.
     Held,
 }
 
@@ -65,19 +65,19 @@ struct Inbox {
     unused_since: Option<Timestamp>,
 }
 
-/// The broker.
+/// A simulated broker: its inboxes, its logs and the active faults.
 pub struct Broker {
-    /// How it treats publishers.
+    /// The fault mode, which decides whether publishes are accepted and confirmed.
     pub mood: Mood,
     inboxes: BTreeMap<(String, String), Inbox>,
     faults: Vec<(Fault, u64)>,
     partition: Option<Partition>,
     held: Vec<Message>,
-    /// What the log of each cluster holds, oldest first.
+    /// The frames in each cluster's broker log, oldest first.
     logs: BTreeMap<String, Vec<Vec<u8>>>,
 }
 
-/// The second delivery of a duplicate comes this much later.
+/// The delay between the two deliveries of a duplicated message, in milliseconds.
 const DUPLICATE_MS: u64 = 50;
 
 impl Default for Broker {
@@ -94,7 +94,7 @@ impl Default for Broker {
 }
 
 impl Broker {
-    /// Declares an inbox, which does nothing where it stands, and marks it as used.
+    /// Creates an inbox unless it exists, and marks it as in use.
     pub fn declare(&mut self, cluster: &str, name: &str, bytes_max: usize, expiry_ms: u64) {
         let inbox = self.inboxes.entry((cluster.to_owned(), name.to_owned())).or_insert_with(|| Inbox {
             ready: VecDeque::new(),
@@ -106,29 +106,30 @@ impl Broker {
         inbox.unused_since = None;
     }
 
-    /// Nobody consumes this inbox from now on; it disappears after its expiry.
+    /// Marks an inbox as having no consumer, which starts its expiry timer.
     pub fn abandon(&mut self, cluster: &str, name: &str, now: Timestamp) {
         if let Some(inbox) = self.inboxes.get_mut(&(cluster.to_owned(), name.to_owned())) {
             inbox.unused_since = Some(now);
         }
     }
 
-    /// Deletes an inbox with what is in it.
+    /// Deletes an inbox and its messages.
     pub fn delete(&mut self, cluster: &str, name: &str) {
         self.inboxes.remove(&(cluster.to_owned(), name.to_owned()));
     }
 
-    /// Drops the inboxes that nobody has used for their expiry.
+    /// Deletes the inboxes that have had no consumer for their expiry time.
     pub fn expire(&mut self, now: Timestamp) {
         self.inboxes.retain(|_, inbox| inbox.unused_since.is_none_or(|since| now.since_ms(since) < inbox.expiry_ms));
     }
 
-    /// What a cluster's log holds, oldest first.
+    /// Returns the frames in a cluster's broker log, oldest first.
     pub fn log(&self, cluster: &str) -> &[Vec<u8>] {
         self.logs.get(cluster).map_or(&[], Vec::as_slice)
     }
 
-    /// Takes a frame from its publisher: the messages that are under way from now on, and the verdict if there is one.
+    /// Publishes a frame. Returns one message per destination queue, and the publish outcome unless
+    /// the fault mode withholds it.
     pub fn publish(
         &mut self,
         from: ActorId,
@@ -179,7 +180,7 @@ impl Broker {
         (queues.into_iter().map(message).collect(), answer)
     }
 
-    /// Decides what becomes of a message that is about to reach a receiver.
+    /// Applies the partition and the pending faults to the delivery of `message` to `receiver`.
     pub fn fate(&mut self, message: &Message, receiver: &str) -> Fate {
         if !self.hears(&message.sender, receiver) {
             return if self.partition.as_ref().is_some_and(|partition| partition.lose) {
@@ -206,39 +207,42 @@ impl Broker {
         }
     }
 
-    /// Whether one replica's frames reach another, by labels. A replica hears itself.
+    /// Returns whether frames from the replica labelled `from` reach `to` under the current
+    /// partition. A replica always reaches itself.
     pub fn hears(&self, from: &str, to: &str) -> bool {
         let Some(partition) = &self.partition else { return true };
         let has = |group: &Vec<String>, label: &str| group.iter().any(|other| other == label);
         from == to || partition.groups.iter().any(|group| has(group, from) && has(group, to))
     }
 
-    /// Keeps a message until the partition is healed.
+    /// Holds a message until the partition heals.
     pub fn hold(&mut self, message: Message) {
         self.held.push(message);
     }
 
-    /// Begins a partition in place of the one that lasts, and gives what was held, to be looked at anew.
+    /// Replaces the current partition. Returns the held messages, which the caller must route
+    /// again.
     #[must_use]
     pub fn part(&mut self, partition: Partition) -> Vec<Message> {
         self.partition = Some(partition);
         std::mem::take(&mut self.held)
     }
 
-    /// Adds a fault for the next deliveries that it fits.
+    /// Adds a fault that applies to the next matching deliveries.
     pub fn add_fault(&mut self, fault: Fault) {
         let count = fault.drop.or(fault.duplicate).or(fault.delay).unwrap_or(0);
         self.faults.push((fault, count));
     }
 
-    /// Ends the partition and all faults, and gives what was held.
+    /// Removes the partition and all faults, and returns the held messages.
     pub fn heal(&mut self) -> Vec<Message> {
         self.partition = None;
         self.faults.clear();
         std::mem::take(&mut self.held)
     }
 
-    /// Puts a message into its inbox. Where that is full, the oldest are dropped; where there is none, this one.
+    /// Appends a message to its inbox, dropping the oldest messages if the inbox overflows.
+    /// Discards the message if the inbox does not exist.
     pub fn store(&mut self, message: Message) {
         let Queue::Inbox(name) = &message.queue else { return };
         let Some(inbox) = self.inboxes.get_mut(&(message.cluster.clone(), name.clone())) else { return };
@@ -252,7 +256,7 @@ impl Broker {
         }
     }
 
-    /// Takes at most so many messages out of an inbox, without those that have expired.
+    /// Removes and returns up to `limit` messages from an inbox, discarding expired ones.
     pub fn take(&mut self, cluster: &str, name: &str, most: usize, now: Timestamp) -> Vec<Message> {
         let mut taken = Vec::new();
         let Some(inbox) = self.inboxes.get_mut(&(cluster.to_owned(), name.to_owned())) else { return taken };
@@ -266,19 +270,19 @@ impl Broker {
         taken
     }
 
-    /// Whether messages wait in an inbox.
+    /// Returns whether an inbox has queued messages.
     pub fn has_ready(&self, cluster: &str, name: &str) -> bool {
         self.inboxes.get(&(cluster.to_owned(), name.to_owned())).is_some_and(|inbox| !inbox.ready.is_empty())
     }
 
-    /// Turns the order in which an inbox's messages wait.
+    /// Reverses the order of the messages in an inbox.
     pub fn reverse(&mut self, cluster: &str, name: &str) {
         if let Some(inbox) = self.inboxes.get_mut(&(cluster.to_owned(), name.to_owned())) {
             inbox.ready.make_contiguous().reverse();
         }
     }
 
-    /// Divides labels into those that hear each other.
+    /// Groups replica labels by which replicas can reach each other.
     pub fn groups(&self, labels: &[String]) -> Vec<Vec<String>> {
         let mut left: BTreeSet<&String> = labels.iter().collect();
         let mut groups = Vec::new();
@@ -294,7 +298,7 @@ impl Broker {
     }
 }
 
-/// A route without its name.
+/// Returns the kind of a route, without the recipient's name.
 pub fn kind(route: &Route) -> RouteKind {
     match route {
         Route::Everyone => RouteKind::Everyone,

@@ -1,5 +1,5 @@
-//! A small HTTP/1.1 client that sends exactly what it is told, malformed or not. It shares no code with the program that
-//! it tests.
+//! A minimal HTTP/1.1 client that sends requests verbatim, even malformed ones. It shares no code
+//! with the server under test.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -9,13 +9,13 @@ use anyhow::{Context, Result, bail, ensure};
 use dayfly_conformance::http::{Answer, Request};
 use dayfly_test_support::poll::TIMEOUT;
 
-/// An answer's head or one of its lines is at most so long.
+/// The maximum length of a response's status line, header line or chunk header.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
-/// An answer's body is at most so long.
+/// The maximum size of a response body.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
-/// A client of one server, over one connection at a time.
+/// A blocking HTTP client for one server, with at most one open connection.
 #[derive(Debug)]
 pub struct Client {
     address: String,
@@ -25,8 +25,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client of the server at this URL (`http://HOST:PORT`, perhaps with a path that goes before all others). It
-    /// connects with the first request.
+    /// Creates a client for `http://HOST:PORT`. A path in the URL is prepended to every request
+    /// path. The client connects on the first request.
     pub fn new(url: &str) -> Result<Self> {
         let rest = url.strip_prefix("http://").with_context(|| format!("{url:?} does not begin with http://"))?;
         let (address, prefix) = rest.find('/').map_or((rest, ""), |at| rest.split_at(at));
@@ -35,12 +35,12 @@ impl Client {
         Ok(Self { address: address.to_owned(), prefix, patience: TIMEOUT, connection: None })
     }
 
-    /// The same with another bound of how long a read or a write may take.
+    /// Sets the timeout for each socket read and write.
     pub fn within(self, patience: Duration) -> Self {
         Self { patience, ..self }
     }
 
-    /// Sends a scenario's request over a new connection and reads the answer.
+    /// Sends a scenario's request over a new connection and returns the response.
     pub fn ask(&mut self, request: &Request) -> Result<Answer> {
         let mut target = request.path.clone();
         if !request.query.is_empty() {
@@ -51,13 +51,14 @@ impl Client {
         self.send(&request.method, &target, &headers, &request.body)
     }
 
-    /// Sends a request over a new connection and reads the answer.
+    /// Sends a request over a new connection and returns the response.
     pub fn send(&mut self, method: &str, target: &str, headers: &[(String, Vec<u8>)], body: &[u8]) -> Result<Answer> {
         self.connection = None;
         self.exchange(method, target, headers, body)
     }
 
-    /// Reads from the server, over the connection that is there if it still serves. What is asked may be asked twice.
+    /// Sends a GET request, reusing the open connection if there is one. If that connection fails,
+    /// the request is sent again on a new one.
     pub fn get(&mut self, target: &str) -> Result<Answer> {
         if self.connection.is_some()
             && let Ok(answer) = self.exchange("GET", target, &[], b"")
@@ -84,7 +85,8 @@ impl Client {
         }
         head.extend_from_slice(b"\r\n");
         head.extend_from_slice(body);
-        // A server that refuses a large body answers without having read it, and that answer counts.
+        // A server may reject a large body without reading it, so read the response even if the
+        // write fails.
         let sent = connection.get_mut().write_all(&head);
         match read_answer(&mut connection, method == "HEAD") {
             Ok((answer, lasts)) => {
@@ -96,7 +98,8 @@ impl Client {
     }
 
     fn connect(&self) -> Result<TcpStream> {
-        let stream = TcpStream::connect(&self.address).with_context(|| format!("nothing at {}", self.address))?;
+        let stream =
+            TcpStream::connect(&self.address).with_context(|| format!("cannot connect to {}", self.address))?;
         stream.set_read_timeout(Some(self.patience))?;
         stream.set_write_timeout(Some(self.patience))?;
         stream.set_nodelay(true)?;
@@ -104,7 +107,7 @@ impl Client {
     }
 }
 
-/// Reads an answer, and tells whether the connection can be used again.
+/// Reads a response. Also returns whether the connection can be reused.
 fn read_answer(connection: &mut BufReader<TcpStream>, head_only: bool) -> Result<(Answer, bool)> {
     let status_line = read_line(connection)?;
     let mut parts = status_line.splitn(3, ' ');
@@ -132,7 +135,7 @@ fn read_answer(connection: &mut BufReader<TcpStream>, head_only: bool) -> Result
             let begin = answer.body.len();
             answer.body.resize(begin + size, 0);
             connection.read_exact(&mut answer.body[begin..])?;
-            ensure!(read_line(connection)?.is_empty(), "a chunk that does not end");
+            ensure!(read_line(connection)?.is_empty(), "a chunk is not terminated");
             if size == 0 {
                 break;
             }
@@ -152,12 +155,12 @@ fn read_answer(connection: &mut BufReader<TcpStream>, head_only: bool) -> Result
 
 fn read_line(connection: &mut BufReader<TcpStream>) -> Result<String> {
     let mut line = Vec::new();
-    connection.take(LINE_BYTES_MAX).read_until(b'\n', &mut line).context("no answer")?;
+    connection.take(LINE_BYTES_MAX).read_until(b'\n', &mut line).context("no response")?;
     if line.pop() != Some(b'\n') {
-        bail!("the connection ended within an answer");
+        bail!("the connection closed in the middle of a response");
     }
     if line.last() == Some(&b'\r') {
         line.pop();
     }
-    String::from_utf8(line).context("a head that is no UTF-8")
+    String::from_utf8(line).context("the response head is not UTF-8")
 }

@@ -1,5 +1,7 @@
-//! The real component in wasmtime, stepped in virtual time beside the core: both get the same calls, time and chance,
-//! and must ask for the same effects. What holds for the oracle then holds for what is deployed.
+//! Runs the real Wasm component in lockstep with the native core, in virtual time.
+//!
+//! Both get the same calls, clock and random numbers, and must return the same effects. Results
+//! that hold for the core therefore also hold for the deployed component.
 
 use std::sync::OnceLock;
 
@@ -16,7 +18,7 @@ use crate::chance::Chance;
 use crate::life::{CoreMaker, Life, Maker, Started};
 use crate::stepped::SteppedRunner;
 
-/// The compiled component, once a process.
+/// Returns the compiled component. It is compiled once per process.
 pub fn runtime() -> Result<Runtime> {
     static RUNTIME: OnceLock<Result<Runtime, String>> = OnceLock::new();
     let made = RUNTIME.get_or_init(|| {
@@ -26,23 +28,23 @@ pub fn runtime() -> Result<Runtime> {
     made.clone().map_err(|error| anyhow!(error))
 }
 
-/// Makes instances of the component, each with a twin of the core.
+/// Creates component instances, each paired with a native core to compare against.
 pub struct ComponentMaker {
     runtime: Runtime,
 }
 
 impl SteppedRunner<ComponentMaker> {
-    /// The component, in virtual time.
+    /// Returns a runner that tests the Wasm component in virtual time.
     pub fn component() -> Self {
         Self::new("component", || Ok(ComponentMaker { runtime: runtime()? }), 3)
     }
 }
 
-/// The world of one instance.
+/// The deterministic clock and RNG of one component instance.
 pub struct SteppedWorld {
-    /// Its clock.
+    /// The instance's virtual clock.
     pub clock: VirtualClock,
-    /// Its random numbers.
+    /// The instance's seeded RNG.
     pub chance: Chance,
 }
 
@@ -80,7 +82,7 @@ impl Maker for ComponentMaker {
     }
 }
 
-/// The same life twice.
+/// A component instance and a native core that get the same calls and must return the same results.
 struct TwinLife {
     instance: Instance,
     clock: VirtualClock,
@@ -215,7 +217,7 @@ impl Life for TwinLife {
     }
 }
 
-/// A configuration in the engine's words.
+/// Converts a core configuration to the engine's type.
 pub fn from_config(config: &Config) -> contract::Config {
     contract::Config {
         cluster: config.cluster.clone(),
@@ -237,7 +239,7 @@ pub fn from_config(config: &Config) -> contract::Config {
     }
 }
 
-/// A request in the engine's words.
+/// Converts a core request to the engine's type.
 pub fn from_request(request: &Request) -> contract::Request {
     contract::Request {
         method: request.method.clone(),
@@ -248,7 +250,7 @@ pub fn from_request(request: &Request) -> contract::Request {
     }
 }
 
-/// Converts a receipt to the type of the engine.
+/// Converts a core receipt to the engine's type.
 pub fn from_receipt(receipt: &Receipt) -> contract::Receipt {
     let verdict = match receipt.verdict {
         Verdict::Confirmed => contract::Verdict::Confirmed,
@@ -258,7 +260,7 @@ pub fn from_receipt(receipt: &Receipt) -> contract::Receipt {
     contract::Receipt { id: receipt.id.0, verdict }
 }
 
-/// Converts effects to the type of the core.
+/// Converts the engine's effects to the core's type.
 pub fn to_effects(effects: contract::Effects) -> Effects {
     let route = |route| match route {
         contract::Route::Everyone => Route::Everyone,

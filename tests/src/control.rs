@@ -1,14 +1,14 @@
-//! The tests' RabbitMQ, as its operator sees it.
+//! Administers the test RabbitMQ through `rabbitmqctl`.
 
 use std::env;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-/// Names a program that takes the arguments of `rabbitmqctl` and acts on the tests' RabbitMQ.
+/// The environment variable that names a `rabbitmqctl` wrapper for the test RabbitMQ.
 const CONTROL_VARIABLE: &str = "DAYFLY_TEST_RABBITMQ";
 
-/// Runs `rabbitmqctl` and gives what it wrote.
+/// Runs `rabbitmqctl` and returns its standard output.
 pub fn control(arguments: &[&str]) -> Result<String> {
     let program = env::var_os(CONTROL_VARIABLE)
         .with_context(|| format!("{CONTROL_VARIABLE} names no program: run the tests by `cargo xtask test`"))?;
@@ -18,7 +18,7 @@ pub fn control(arguments: &[&str]) -> Result<String> {
     Ok(told)
 }
 
-/// The names of all queues.
+/// Returns the names of all queues on the test broker.
 pub fn queues() -> Result<Vec<String>> {
     let told = control(&["-q", "list_queues", "name", "--no-table-headers"])?;
     Ok(told.lines().map(str::to_owned).collect())

@@ -1,5 +1,5 @@
-//! Known differences: scenarios that fail on a host because it behaves otherwise than the others, with the reason. They are
-//! run all the same, and must fail as it was noted, so that a mend is noticed.
+//! Known differences: scenarios that are expected to fail on one host, each with the reason. They
+//! still run and must fail with the recorded error, so that a fix is noticed.
 
 use std::fs;
 use std::path::Path;
@@ -7,17 +7,17 @@ use std::path::Path;
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 
-/// A scenario that one runner fails.
+/// A scenario that is expected to fail on one runner.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Difference {
-    /// The runner.
+    /// The name of the runner.
     pub runner: String,
-    /// The scenario.
+    /// The name of the scenario.
     pub scenario: String,
-    /// What the error that it fails with contains.
+    /// Text that the expected error message contains.
     pub error: String,
-    /// Why it is so, and why it may stay so.
+    /// Why the host behaves differently, and why that is acceptable.
     pub reason: String,
 }
 
@@ -28,8 +28,8 @@ struct DifferencesFile {
     difference: Vec<Difference>,
 }
 
-/// Reads the known differences from a file. Fails where one names a runner or a scenario that is not there, stands twice,
-/// or leaves out why or how.
+/// Reads the known differences from a file. Fails if an entry names an unknown runner or scenario,
+/// is a duplicate, or lacks its error or reason.
 pub fn read_differences(file: &Path, runners: &[&str], scenarios: &[&str]) -> Result<Vec<Difference>> {
     let text = fs::read_to_string(file).with_context(|| file.display().to_string())?;
     parse(&text, runners, scenarios).with_context(|| format!("in {}", file.display()))
@@ -41,16 +41,17 @@ fn parse(text: &str, runners: &[&str], scenarios: &[&str]) -> Result<Vec<Differe
         let Difference { runner, scenario, error, reason } = difference;
         ensure!(runners.contains(&runner.as_str()), "no runner is called {runner:?}: {}", runners.join(", "));
         ensure!(scenarios.contains(&scenario.as_str()), "no scenario is called {scenario:?}");
-        ensure!(!error.trim().is_empty(), "{runner}::{scenario}: say with what `error` it fails");
-        ensure!(!reason.trim().is_empty(), "{runner}::{scenario}: say the `reason`");
+        ensure!(!error.trim().is_empty(), "{runner}::{scenario}: `error` is empty");
+        ensure!(!reason.trim().is_empty(), "{runner}::{scenario}: `reason` is empty");
         let is_twin = |other: &Difference| other.runner == *runner && other.scenario == *scenario;
-        ensure!(!differences[..at].iter().any(is_twin), "{runner}::{scenario} stands twice");
+        ensure!(!differences[..at].iter().any(is_twin), "{runner}::{scenario} is listed twice");
     }
     Ok(differences)
 }
 
 impl Difference {
-    /// Whether a run went as it was noted: an error if it passed, or failed otherwise.
+    /// Checks that a scenario failed as recorded. Returns an error if it passed or failed
+    /// differently.
     pub fn judge(&self, played: Result<()>) -> Result<()> {
         match played {
             Ok(()) => bail!("mended: it passes, so remove it from tests/known-differences.toml ({})", self.reason),
@@ -78,7 +79,7 @@ mod tests {
 
     #[test]
     fn a_known_difference_must_fail_as_it_is_known() {
-        let difference = &read(ONE).expect("proper")[0];
+        let difference = &read(ONE).expect("valid file")[0];
         let context = |error: anyhow::Error| Err(error.context("step 3"));
         assert!(difference.judge(context(anyhow!("status 431 in place of 400"))).is_ok());
         let mended = difference.judge(Ok(())).expect_err("it passed").to_string();
@@ -89,7 +90,7 @@ mod tests {
 
     #[test]
     fn an_empty_file_knows_none() {
-        assert_eq!(read("# none\n").expect("proper"), []);
+        assert_eq!(read("# none\n").expect("valid file"), []);
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! A function in an execution environment of its own: the program `bootstrap` under a simulator of Lambda's platform,
-//! which stops it (SIGSTOP) whenever it and its extension wait for the next event.
+//! Runs Dayfly's Lambda binary, `bootstrap`, in one simulated execution environment. The simulator
+//! freezes the process with SIGSTOP whenever both it and its extension wait for the next event.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -23,22 +23,27 @@ use tokio::runtime::Runtime as Tokio;
 use crate::node::broker_url;
 use crate::status::Status;
 
-/// How long an invocation may take, its lingering included; Lambda permits 15 minutes.
+/// The time limit of an invocation, including lingering. Lambda allows up to 15 minutes.
 const INVOCATION: Duration = Duration::from_secs(120);
-/// How long Lambda gives a function with an extension between the signal and the end.
+/// The grace period between SIGTERM and SIGKILL that Lambda grants a function with an extension.
 const SHUTDOWN: Duration = Duration::from_millis(500);
-/// How often it is looked whether it has come to events.
+/// The polling interval while waiting for the function to change state.
 const POLL: Duration = Duration::from_millis(2);
 
-/// What runs the simulators.
+/// Returns the shared tokio runtime on which the simulators run.
 pub fn tokio() -> &'static Tokio {
     static TOKIO: OnceLock<Tokio> = OnceLock::new();
     TOKIO.get_or_init(|| {
-        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("threads can be had")
+        tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .expect("the tokio runtime starts")
     })
 }
 
-/// The program: where `DAYFLY_BOOTSTRAP` says, else beside the folder in which cargo put this test.
+/// Returns the path of the `bootstrap` binary: `DAYFLY_BOOTSTRAP` if set, otherwise the binary that
+/// cargo built next to the test's directory.
 pub fn bootstrap_file() -> Result<PathBuf> {
     if let Some(told) = env::var_os("DAYFLY_BOOTSTRAP") {
         return Ok(told.into());
@@ -51,8 +56,8 @@ pub fn bootstrap_file() -> Result<PathBuf> {
     )
 }
 
-/// A folder with the compiled component, made once a process. The one beside `DAYFLY_BOOTSTRAP` is used if there is
-/// one: that is how a package is.
+/// Returns a directory with the precompiled component. Uses the directory of `bootstrap` if it has
+/// one, as a release package does. Otherwise compiles the component once per process.
 fn component_folder(bootstrap: &Path) -> Result<PathBuf> {
     static FOLDER: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     let packaged = bootstrap.parent().filter(|folder| folder.join("replica.cwasm").is_file());
@@ -62,9 +67,10 @@ fn component_folder(bootstrap: &Path) -> Result<PathBuf> {
     let make = || -> Result<PathBuf> {
         let bytes = dayfly_embed::COMPONENT;
         let artefact = Runtime::precompile(bytes, Limits { instances: 2, ..Limits::default() }, Target::Host)?;
-        // Tests of another component may run at the same time; those of the same write the same.
+        // Name the directory by component hash, so that concurrent tests share it only if they
+        // write identical files.
         let own = env::current_exe()?;
-        let beside = own.parent().context("a test is in a folder")?;
+        let beside = own.parent().context("the test binary has no parent directory")?;
         let folder = beside.join(format!("lambda-component-{}", &artefact.component_hash[..16]));
         std::fs::create_dir_all(&folder)?;
         artefact.write(&folder)?;
@@ -73,20 +79,20 @@ fn component_folder(bootstrap: &Path) -> Result<PathBuf> {
     FOLDER.get_or_init(|| make().map_err(|error| format!("{error:#}"))).clone().map_err(|error| anyhow!(error))
 }
 
-/// How an invocation ended.
+/// The result of a Lambda invocation.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Outcome {
-    /// With this answer.
+    /// The function returned this payload.
     Answer(Value),
-    /// With an error of this type, and what it says.
+    /// The function failed with this error type and message.
     Error(String, String),
 }
 
 impl Outcome {
-    /// What it was answered with.
+    /// Returns the response payload.
     ///
     /// # Errors
-    /// It ended with an error.
+    /// Fails if the invocation returned an error.
     pub fn answer(self) -> Result<Value> {
         match self {
             Self::Answer(answer) => Ok(answer),
@@ -95,16 +101,17 @@ impl Outcome {
     }
 }
 
-/// A function. Dropping it kills its process.
+/// A Lambda function running under the simulator. Dropping it kills the process.
 pub struct Function {
     simulator: Simulator,
     process: ManagedProcess,
-    /// Whether there has been an event: from then on it is frozen between events.
+    /// Whether the function has been invoked. From then on, it is frozen between events.
     was_invoked: AtomicBool,
 }
 
 impl Function {
-    /// Starts one of this cluster at the tests' broker, with further variables, and waits until it asks for an event.
+    /// Starts a function that joins `cluster` on the test broker, and waits until it has
+    /// initialized. `variables` sets additional environment variables.
     pub fn start(cluster: &str, variables: &[(&str, &str)]) -> Result<Self> {
         let broker = broker_url()?;
         let usual = [("DAYFLY_BROKER", broker.as_str()), ("DAYFLY_CLUSTER", cluster), ("DAYFLY_LOG_LEVEL", "error")];
@@ -113,20 +120,22 @@ impl Function {
         Ok(function)
     }
 
-    /// Waits until it asks for an event. An event that comes earlier is answered too, but its extension never hears of it.
+    /// Waits until the function polls for its first event. An event sent earlier would be handled,
+    /// but the function's extension would not be notified of it.
     pub fn await_initialised(&mut self) -> Result<()> {
         let until = Instant::now() + TIMEOUT;
         while !tokio().block_on(self.simulator.is_initialized()) {
             if let Some(ended) = self.process.try_wait()? {
-                bail!("it has ended before it asked for an event: {ended}");
+                bail!("the function exited during initialization: {ended}");
             }
-            ensure!(Instant::now() < until, "it does not ask for an event");
+            ensure!(Instant::now() < until, "the function did not initialize in time");
             thread::sleep(POLL);
         }
         Ok(())
     }
 
-    /// Starts one with these variables alone, and this time limit; whether it comes to events is left open.
+    /// Starts a function with only the given environment variables and invocation time limit. Does
+    /// not wait for it to initialize.
     pub fn spawn(variables: &[(&str, &str)], invocation: Duration) -> Result<Self> {
         let bootstrap = bootstrap_file()?;
         let folder = component_folder(&bootstrap)?;
@@ -137,7 +146,8 @@ impl Function {
                 .memory_size_mb(256)
                 .freeze_mode(FreezeMode::Process)
                 .invocation_timeout(invocation)
-                // Or it would be frozen before it says that it has lingered.
+                // With a shorter timeout, the simulator would freeze the function while it is still
+                // lingering.
                 .extension_ready_timeout(invocation)
                 .build(),
         )?;
@@ -150,14 +160,14 @@ impl Function {
         Ok(Self { simulator, process, was_invoked: AtomicBool::new(false) })
     }
 
-    /// Invokes it with this event, and waits for the answer, not for what follows it.
+    /// Invokes the function and waits for its response, but not for the lingering that follows.
     pub fn invoke(&self, event: Value) -> Result<Outcome> {
         let id = self.begin(event)?;
         self.outcome(&id)
     }
 
-    /// Invokes it, once the platform has stopped it after the former event, and does not wait for the answer. Gives the
-    /// invocation's id.
+    /// Waits until the function is frozen after any previous event, then enqueues `event`. Returns
+    /// the invocation id without waiting for the response.
     pub fn begin(&self, event: Value) -> Result<String> {
         if self.was_invoked.swap(true, Ordering::SeqCst) {
             self.await_frozen()?;
@@ -165,13 +175,13 @@ impl Function {
         Ok(tokio().block_on(self.simulator.enqueue_payload(event)))
     }
 
-    /// Waits for the answer to this invocation.
+    /// Waits for the result of the invocation `id`.
     pub fn outcome(&self, id: &str) -> Result<Outcome> {
-        // The simulator's own wait overlooks an answer that comes just as it begins.
+        // Poll, because the simulator's wait method misses a response that arrives just as it
+        // starts.
         let until = Instant::now() + TIMEOUT;
         loop {
-            let state =
-                tokio().block_on(self.simulator.get_invocation_state(id)).context("it knows no such invocation")?;
+            let state = tokio().block_on(self.simulator.get_invocation_state(id)).context("unknown invocation")?;
             match (state.status, state.response, state.error) {
                 (InvocationStatus::Success, Some(response), _) => return Ok(Outcome::Answer(response.payload)),
                 (InvocationStatus::Error, _, Some(error)) => {
@@ -180,95 +190,96 @@ impl Function {
                 (InvocationStatus::Pending | InvocationStatus::InProgress, _, _) => {}
                 (status, _, _) => bail!("the invocation ended as {status:?}"),
             }
-            ensure!(Instant::now() < until, "there is no answer");
+            ensure!(Instant::now() < until, "the function did not respond in time");
             thread::sleep(POLL);
         }
     }
 
-    /// Asks it as a function URL does.
+    /// Sends an HTTP request to the function, as a function URL event.
     pub fn ask(&self, request: &Request) -> Result<Answer> {
         read_answer(&self.invoke(url_event(request))?.answer()?)
     }
 
-    /// Reads a path.
+    /// Sends a GET request for `path` to the function.
     pub fn get(&self, path: &str) -> Result<Answer> {
         self.ask(&Request { method: "GET".into(), path: path.into(), ..Request::default() })
     }
 
-    /// Sends an operation to a path.
+    /// Sends a POST request with a JSON operation to the function.
     pub fn post(&self, path: &str, operation: &Value) -> Result<Answer> {
         let headers = vec![("content-type".into(), "application/json".into())];
         let body = operation.to_string().into_bytes();
         self.ask(&Request { method: "POST".into(), path: path.into(), headers, body, ..Request::default() })
     }
 
-    /// Has it be awake for so many seconds; gives what it answers.
+    /// Keeps the function awake for `seconds`, and returns its response to the wake event.
     pub fn wake(&self, seconds: f64) -> Result<Value> {
         self.invoke(json!({"wake": {"seconds": seconds}}))?.answer()
     }
 
-    /// Its status.
+    /// Returns the replica's `/v1/status`.
     pub fn status(&self) -> Result<Status> {
         let answer = self.get("/v1/status")?;
         ensure!(answer.status == 200, "{answer:?}");
-        serde_json::from_slice(&answer.body).context("the status is not as docs/reference/http-api.md has it")
+        serde_json::from_slice(&answer.body).context("the status does not match docs/reference/http-api.md")
     }
 
-    /// Whether the platform has stopped it.
+    /// Returns whether the simulator considers the function frozen.
     pub fn is_frozen(&self) -> bool {
         self.simulator.is_frozen()
     }
 
-    /// Waits until the platform has stopped it.
+    /// Waits until the simulator has frozen the function's process.
     pub fn await_frozen(&self) -> Result<()> {
-        // The simulator says so a moment before it does so. If it overlooks that the extension has come to the next event,
-        // it stops the function when the invocation's time is over.
+        // The simulator reports a freeze just before it stops the process, so check the process
+        // state too. If it misses the extension's poll for the next event, it freezes the function
+        // only at the invocation timeout.
         let until = Instant::now() + INVOCATION + TIMEOUT;
         while !(self.is_frozen() && self.is_stopped()?) {
-            ensure!(!self.has_ended()?, "it has ended");
-            ensure!(Instant::now() < until, "it is not frozen");
+            ensure!(!self.has_ended()?, "the function exited");
+            ensure!(Instant::now() < until, "the function was not frozen in time");
             thread::sleep(POLL);
         }
         Ok(())
     }
 
-    /// Whether the system runs none of it.
+    /// Returns whether the process is stopped by a signal.
     fn is_stopped(&self) -> Result<bool> {
         Ok(self.state()? == 'T')
     }
 
-    /// Whether nothing is left of it but its number.
+    /// Returns whether the process has exited and is a zombie.
     fn has_ended(&self) -> Result<bool> {
         Ok(matches!(self.state()?, 'Z' | 'X'))
     }
 
     fn state(&self) -> Result<char> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.process.pid()))?;
-        // What stands in parentheses is the program's name.
+        // The state field follows the command name, which is in parentheses and may contain spaces.
         let (_, rest) = stat.rsplit_once(')').context("no name")?;
         rest.trim_start().chars().next().context("no state")
     }
 
-    /// Why it has not come to events, once it says so.
+    /// Waits until the function reports an initialization error, and returns that error.
     pub fn init_error(&self) -> Result<String> {
         tokio().block_on(async {
             let told = || async { self.simulator.get_init_error().await.is_some() };
-            self.simulator.wait_for(told, TIMEOUT).await.context("it reports no error")?;
-            self.simulator.get_init_error().await.context("it was told a moment ago")
+            self.simulator.wait_for(told, TIMEOUT).await.context("the function reported no initialization error")?;
+            self.simulator.get_init_error().await.context("the initialization error disappeared")
         })
     }
 
-    /// The exit code of its process, once that has ended by itself.
+    /// Waits for the process to exit and returns its exit code.
     pub fn exit_code(&mut self) -> Result<Option<i32>> {
         Ok(self.process.wait()?.code())
     }
 
-    /// Ends it as Lambda ends an environment that has an extension: thawed, with a word half a second before. Gives its exit
-    /// code.
+    /// Shuts the function down as Lambda does: thaws it, sends SIGTERM, and kills it half a second
+    /// later. Returns the exit code, or `None` if it did not exit in time.
     pub fn end(mut self) -> Result<Option<i32>> {
         for signal in ["-TERM", "-CONT"] {
             let sent = Command::new("kill").args([signal, &self.process.pid().to_string()]).status()?;
-            ensure!(sent.success(), "it is not there");
+            ensure!(sent.success(), "cannot signal the function's process");
         }
         thread::sleep(SHUTDOWN);
         let ended = self.process.try_wait()?;
@@ -277,7 +288,7 @@ impl Function {
         Ok(ended.and_then(|ended| ended.code()))
     }
 
-    /// Reclaims it, as the platform does: without notice, frozen or not.
+    /// Kills the function without warning, as Lambda does when it reclaims an environment.
     pub fn kill(mut self) -> Result<()> {
         self.process.kill()?;
         self.process.wait()?;
@@ -286,9 +297,9 @@ impl Function {
     }
 }
 
-/// A request as a function URL hands it on.
+/// Converts an HTTP request to a Lambda function URL event.
 pub fn url_event(request: &Request) -> Value {
-    // Of several headers of one name it makes a list.
+    // A function URL joins the values of a repeated header with commas.
     let mut headers: Map<String, Value> = Map::new();
     for (name, value) in &request.headers {
         let name = name.to_ascii_lowercase();
@@ -311,11 +322,11 @@ pub fn url_event(request: &Request) -> Value {
     })
 }
 
-/// The answer that a function URL makes of the function's.
+/// Converts a function's response payload to an HTTP response, as a function URL does.
 pub fn read_answer(answer: &Value) -> Result<Answer> {
     let status = answer["statusCode"].as_u64().with_context(|| format!("no status: {answer}"))?;
     let headers = answer["headers"].as_object().context("no headers")?;
-    let text = |value: &Value| value.as_str().map(str::to_owned).context("a header that is no text");
+    let text = |value: &Value| value.as_str().map(str::to_owned).context("a header value is not a string");
     let headers = headers.iter().map(|(name, value)| Ok((name.clone(), text(value)?))).collect::<Result<_>>()?;
     let body = answer["body"].as_str().context("no body")?;
     let body = match answer["isBase64Encoded"].as_bool() {

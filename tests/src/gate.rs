@@ -1,5 +1,6 @@
-//! Between the engine's bus and its replicas: it decides what becomes of single deliveries, as [`crate::broker`] does
-//! in virtual time, and remembers what was published. So a scenario's partitions and faults reach driven replicas too.
+//! Injects faults between the engine's in-process bus and its replicas, and records published
+//! frames. It applies the rules of [`crate::broker`], so that a scenario's partitions and faults
+//! also work in real time.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,20 +15,20 @@ use tokio::sync::Notify;
 
 use crate::broker::{self, ActorId, Fate, Message, Queue};
 
-/// A frame that a replica has published.
+/// The record of a frame that a replica has published.
 #[derive(Clone, Debug)]
 pub struct Published {
     /// The publisher's name.
     pub name: String,
     /// The publisher's incarnation.
     pub incarnation: u64,
-    /// By which route.
+    /// The route on which the frame was published.
     pub route: RouteKind,
-    /// The frame's body.
+    /// The encoded frame.
     pub body: Vec<u8>,
 }
 
-/// A bus with a gate before each inbox. Clones are the same one.
+/// An in-process bus that injects faults into deliveries. Clones share the same bus.
 #[derive(Clone)]
 pub struct Gate {
     bus: Bus,
@@ -42,18 +43,19 @@ struct Shared {
 #[derive(Default)]
 struct State {
     rules: broker::Broker,
-    /// What the scenario calls the replicas, by their names.
+    /// Maps each replica's name to its label in the scenario.
     labels: BTreeMap<String, String>,
     published: Vec<Published>,
-    /// What is to be handed to a replica beside what the bus brings, each with its time.
+    /// Injected, delayed and duplicated deliveries with their due times, by replica name.
     extra: BTreeMap<String, VecDeque<(Instant, Delivery)>>,
     wakes: BTreeMap<String, Arc<Notify>>,
 }
 
-/// A message's route is looked for among so many frames that were published last; what is not found was for everyone.
+/// How many recent frames are searched to find a delivery's route. A frame that is not found is
+/// treated as a broadcast.
 const FRAMES_LOOKED_AT: usize = 1_000;
 
-/// No tag of the bus: acknowledging it is ignored.
+/// The tag of injected deliveries. The bus never uses it, and ignores its acknowledgement.
 const NO_TAG: u64 = u64::MAX;
 
 impl Shared {
@@ -63,7 +65,7 @@ impl Shared {
 }
 
 impl State {
-    /// Hands something to a replica, now or later.
+    /// Schedules an extra delivery to the replica `name` after a delay.
     fn hand(&mut self, name: &str, delivery: Delivery, after: Duration) {
         let waiting = self.extra.entry(name.to_owned()).or_default();
         waiting.push_back((Instant::now() + after, Delivery { tag: NO_TAG, redelivered: true, ..delivery }));
@@ -100,54 +102,54 @@ impl State {
 }
 
 impl Gate {
-    /// A bus for this cluster, whose inboxes hold so many bytes, and its log so many.
+    /// Creates a bus for `cluster`, with the given inbox and log capacities in bytes.
     pub fn new(cluster: &str, inbox_bytes: usize, log_bytes: usize) -> Self {
         let shared = Shared { cluster: cluster.to_owned(), state: Mutex::default() };
         let bus = Bus::new(BusConfig { inbox_bytes, log_bytes, ..BusConfig::default() });
         Self { bus, shared: Arc::new(shared) }
     }
 
-    /// Whether nothing waits in the inbox of the replica of this name.
+    /// Returns whether the inbox of the replica `name` is empty.
     pub fn is_drained(&self, name: &str) -> bool {
         self.bus.inbox_load(name).is_none_or(|(messages, _)| messages == 0)
     }
 
-    /// Tells what the scenario calls a replica.
+    /// Registers the scenario's label for the replica `name`.
     pub fn name(&self, name: &str, label: &str) {
         self.shared.lock().labels.insert(name.to_owned(), label.to_owned());
     }
 
-    /// Changes the rules: partitions, faults, moods.
+    /// Runs `change` on the fault rules: partitions, delivery faults and the broker's fault mode.
     pub fn with_rules<T>(&self, change: impl FnOnce(&mut broker::Broker) -> T) -> T {
         change(&mut self.shared.lock().rules)
     }
 
-    /// Ends partitions and faults; what was held is handed over.
+    /// Removes the partition and all faults, and delivers the held messages.
     pub fn heal(&self) {
         let mut state = self.shared.lock();
         let held = state.rules.heal();
         state.hand_held(held);
     }
 
-    /// Begins a partition; what an earlier one held is handed over where this one does not hold it.
+    /// Replaces the current partition, and delivers the held messages that it no longer blocks.
     pub fn part(&self, partition: &Partition) {
         let mut state = self.shared.lock();
         let held = state.rules.part(partition.clone());
         state.hand_held(held);
     }
 
-    /// Hands bytes to a replica as a frame.
+    /// Delivers arbitrary bytes to a replica as if they were a frame.
     pub fn inject(&self, name: &str, body: Vec<u8>) {
         let delivery = Delivery { tag: NO_TAG, source: Source::Inbox, body: body.into(), redelivered: true };
         self.shared.lock().hand(name, delivery, Duration::ZERO);
     }
 
-    /// Whether a replica has taken all that was handed to it.
+    /// Returns whether a replica has consumed all its injected and delayed deliveries.
     pub fn is_taken(&self, name: &str) -> bool {
         self.shared.lock().extra.get(name).is_none_or(VecDeque::is_empty)
     }
 
-    /// What this life of a replica has published, oldest first.
+    /// Returns the frames that one incarnation of a replica has published, oldest first.
     pub fn published(&self, name: &str, incarnation: u64) -> Vec<Published> {
         let state = self.shared.lock();
         let own = |frame: &&Published| frame.name == name && frame.incarnation == incarnation;
@@ -177,12 +179,13 @@ struct GatedLink {
     shared: Arc<Shared>,
     name: String,
     wake: Arc<Notify>,
-    /// Frames that were refused, and not yet reported.
+    /// The ids of rejected frames whose failure has not been reported to the replica yet.
     failed: Vec<u64>,
 }
 
 impl GatedLink {
-    /// What is to be handed over beside what the bus brings.
+    /// Returns the next event that does not come from the bus: failed publishes or extra
+    /// deliveries.
     fn own_event(&mut self) -> Option<LinkEvent> {
         if !self.failed.is_empty() {
             let failed = self.failed.drain(..).map(|id| Receipt { id, verdict: Verdict::Failed });
@@ -192,7 +195,7 @@ impl GatedLink {
         (!due.is_empty()).then_some(LinkEvent::Delivered(due))
     }
 
-    /// Lets through what may pass. None if nothing is left of the event.
+    /// Applies the fault rules to the deliveries in `event`. Returns `None` if all were withheld.
     fn pass(&mut self, event: LinkEvent) -> Option<LinkEvent> {
         let LinkEvent::Delivered(deliveries) = event else { return Some(event) };
         let mut passed = Vec::new();
@@ -241,7 +244,8 @@ impl GatedLink {
     }
 }
 
-/// By which route a message came: what the bus tells of its queue, and what its publisher said.
+/// Returns the route of a delivery. For an inbox, the bus does not report the route, so it is
+/// looked up among the published frames.
 fn route_of(published: &[Published], delivery: &Delivery) -> RouteKind {
     match delivery.source {
         Source::Anyone => RouteKind::Anyone,

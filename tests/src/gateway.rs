@@ -1,4 +1,4 @@
-//! A small HTTP server in the words of scenarios: what clients would ask, and what they are answered.
+//! A small HTTP server for tests, with conversions between axum's types and the scenarios' types.
 
 use std::net::SocketAddr;
 
@@ -13,33 +13,33 @@ use tokio::task::JoinHandle;
 
 use crate::function::tokio;
 
-/// The largest body that is taken: what AWS permits a request or an answer to have.
+/// The maximum size of a request body, which is AWS Lambda's payload limit.
 pub const BODY_BYTES_MAX: usize = 6 << 20;
-/// Headers that are made anew for each hop.
+/// Hop-by-hop headers, which the server sets itself instead of forwarding them.
 const OF_THE_HOP: [&str; 3] = ["connection", "content-length", "transfer-encoding"];
 
-/// A server. Dropping it ends it.
+/// A running HTTP server. Dropping it stops the server.
 pub struct Gateway {
     address: SocketAddr,
     task: JoinHandle<()>,
 }
 
 impl Gateway {
-    /// Serves this at this address; with port 0 at a free one.
+    /// Serves `router` on `address`. Port 0 picks a free port.
     ///
     /// # Errors
-    /// The address is taken.
+    /// Fails if the address cannot be bound.
     pub fn listen(router: Router, address: SocketAddr) -> Result<Self> {
         let listener = tokio().block_on(TcpListener::bind(address)).with_context(|| address.to_string())?;
         let address = listener.local_addr()?;
         let task = tokio().spawn(async move {
-            // It ends with the process, or when it is aborted.
+            // The server runs until its task is aborted, so its result is not needed.
             let _ = axum::serve(listener, router).await;
         });
         Ok(Self { address, task })
     }
 
-    /// Where it is: `http://HOST:PORT`.
+    /// Returns the server's base URL, `http://HOST:PORT`.
     pub fn url(&self) -> String {
         format!("http://{}", self.address)
     }
@@ -51,7 +51,8 @@ impl Drop for Gateway {
     }
 }
 
-/// What is asked; none if it is too large. Headers that are no text are left out.
+/// Converts an axum request to a scenario request, skipping headers that are not text. Returns
+/// `None` if the body is too large or cannot be read.
 pub async fn read(request: axum::extract::Request) -> Option<Request> {
     let (parts, body) = request.into_parts();
     let body = to_bytes(body, BODY_BYTES_MAX).await.ok()?;
@@ -65,7 +66,7 @@ pub async fn read(request: axum::extract::Request) -> Option<Request> {
     })
 }
 
-/// An answer as it goes out.
+/// Converts a scenario response to an axum response, without its hop-by-hop headers.
 pub fn write(answer: Answer) -> Response {
     let kept = |(name, _): &&(String, String)| !OF_THE_HOP.contains(&name.to_ascii_lowercase().as_str());
     let headers: Vec<(&str, &str)> =
@@ -73,7 +74,7 @@ pub fn write(answer: Answer) -> Response {
     respond(answer.status, &headers, answer.body)
 }
 
-/// An answer of JSON, unless its headers say otherwise.
+/// Builds a response. The content type defaults to JSON.
 pub fn respond(status: u16, headers: &[(&str, &str)], body: impl Into<Bytes>) -> Response {
     let mut response = Response::new(Body::from(body.into()));
     *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
@@ -81,7 +82,7 @@ pub fn respond(status: u16, headers: &[(&str, &str)], body: impl Into<Bytes>) ->
         response.headers_mut().insert("content-type", HeaderValue::from_static("application/json"));
     }
     for (name, value) in headers {
-        // What is none of HTTP cannot be handed on.
+        // Skip headers that are not valid in HTTP.
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(*name), HeaderValue::try_from(*value)) {
             response.headers_mut().append(name, value);
         }

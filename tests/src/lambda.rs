@@ -1,5 +1,8 @@
-//! Replicas on AWS Lambda. The simulator freezes each environment by itself when it is quiet, between any two steps. A kill
-//! is a SIGKILL, as when the platform reclaims an environment. A second emulator plays the scenarios that need neither.
+//! Runs conformance scenarios on the AWS Lambda host.
+//!
+//! The simulator may freeze an idle environment between any two steps. A kill is a SIGKILL, as when
+//! Lambda reclaims an environment. Scenarios without freezes and kills also run under `cargo lambda
+//! watch`.
 
 use anyhow::Result;
 use dayfly_conformance::act::Act;
@@ -15,15 +18,16 @@ use crate::serverless::{self, Environment, Environments, FunctionStage};
 use crate::told::Told;
 use crate::watch::Watched;
 
-/// Between two requests each is frozen: soon, since a scenario has many.
+/// The `DAYFLY_LINGER` value. It is short because a function is frozen between every two requests,
+/// and a scenario has many.
 const LINGER: &str = "quiet:0.05";
 
-/// An event that has a function be awake for a while.
+/// Returns an event that keeps a function awake for `seconds`.
 pub fn wake_event(seconds: f64) -> Value {
     json!({"wake": {"seconds": seconds}})
 }
 
-/// The settings as variables of the function.
+/// Converts host settings to the function's environment variables.
 pub fn variables(settings: &[Told]) -> Vec<(String, String)> {
     let variable =
         |(name, value): &Told| (format!("DAYFLY_{}", name.to_ascii_uppercase().replace('-', "_")), value.clone());
@@ -31,7 +35,7 @@ pub fn variables(settings: &[Told]) -> Vec<(String, String)> {
     settings.iter().map(variable).chain([linger]).collect()
 }
 
-/// Each environment under a simulator of its own.
+/// Starts each Lambda environment under a separate simulator.
 struct Simulated {
     cluster: String,
 }
@@ -57,17 +61,17 @@ impl Environment for Function {
         self.begin(wake_event(seconds)).map(|_| ())
     }
 
-    /// It is frozen once it has the whole database, and not before.
+    /// The function lingers until it has bootstrapped, so waiting for the freeze is enough.
     fn await_filled(&self) -> Result<()> {
         self.await_frozen()
     }
 
-    /// The platform does it by itself.
+    /// Waits for the simulator, which freezes an idle function automatically.
     fn freeze(&self) -> Result<()> {
         self.await_frozen()
     }
 
-    /// The next event does it.
+    /// Does nothing, since the next event thaws the function.
     fn thaw(&self) -> Result<()> {
         Ok(())
     }
@@ -81,12 +85,12 @@ impl Environment for Function {
     }
 }
 
-/// Plays scenarios on functions.
+/// Runs scenarios on Lambda functions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LambdaRunner {
-    /// Under a simulator that stops processes between events, and may kill them.
+    /// Uses a simulator that freezes processes between events and can kill them.
     Simulator,
-    /// Under `cargo lambda watch`.
+    /// Uses `cargo lambda watch`.
     Watch,
 }
 
@@ -104,7 +108,7 @@ impl Runner for LambdaRunner {
             Step::Ask(_) | Step::Settle(_) | Step::Members(_) | Step::Roots(_) | Step::Traffic(_) => None,
         });
         if *self == Self::Watch && acts.any(needs_a_platform) {
-            return Some("this emulator freezes nothing, and bears no environment that ends".to_owned());
+            return Some("this emulator cannot freeze or kill environments".to_owned());
         }
         serverless::refuses(scenario)
     }
@@ -123,7 +127,7 @@ impl Runner for LambdaRunner {
     }
 }
 
-/// Whether only a platform that stops and reclaims environments can do it.
+/// Returns whether the action needs an emulator that can freeze and kill environments.
 fn needs_a_platform(act: &Act) -> bool {
     matches!(act, Act::Freeze(_) | Act::Thaw(_) | Act::Kill(_))
 }

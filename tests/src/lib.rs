@@ -1,4 +1,5 @@
-//! The conformance suite: scenarios as data, and the runners that play them on the core alone and on each host.
+//! Shared code for the integration tests and benchmarks: runners that execute conformance scenarios
+//! on the core and on each host, process wrappers, and the soak test.
 
 pub mod actor;
 pub mod application;

@@ -1,4 +1,4 @@
-//! What became of each scenario on each runner, for whoever prints it (`cargo xtask test` does).
+//! Records the result of each scenario on each runner, which `cargo xtask test` prints as a table.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,42 +7,42 @@ use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context, Result};
 
-/// Names the file into which the suite writes what became of its scenarios.
+/// The environment variable that names the file to which the results are written.
 pub const VARIABLE: &str = "DAYFLY_TEST_MATRIX";
 
-/// What became of a scenario on a runner.
+/// The result of one scenario on one runner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was not asked for.
+    /// The scenario was not selected.
     NotRun,
-    /// It passed.
+    /// The scenario passed.
     Passed,
-    /// It failed.
+    /// The scenario failed.
     Failed,
-    /// It failed as a known difference does; with its reason.
+    /// The scenario failed as expected, for this reason.
     Known(String),
-    /// The runner cannot play it; with the reason.
+    /// The runner does not support the scenario, for this reason.
     Refused(String),
 }
 
-/// The outcomes of a run, by the places of scenario and runner in their lists.
+/// The results of a test run, keyed by scenario index and runner index.
 pub struct Matrix {
     outcomes: Mutex<BTreeMap<(usize, usize), Outcome>>,
 }
 
 impl Matrix {
-    /// Nothing has been run of so many scenarios on so many runners.
+    /// Creates a matrix of the given size, with every cell marked as not run.
     pub fn new(scenarios: usize, runners: usize) -> Self {
         let pairs = (0..scenarios).flat_map(|scenario| (0..runners).map(move |runner| (scenario, runner)));
         Self { outcomes: Mutex::new(pairs.map(|pair| (pair, Outcome::NotRun)).collect()) }
     }
 
-    /// Notes an outcome in place of what was noted before.
+    /// Records a result, replacing any earlier result for the same scenario and runner.
     pub fn note(&self, scenario: usize, runner: usize, outcome: Outcome) {
         self.outcomes.lock().unwrap_or_else(PoisonError::into_inner).insert((scenario, runner), outcome);
     }
 
-    /// One line for each pair: scenario, runner, outcome and reason, between tabulators.
+    /// Formats one tab-separated line per cell: scenario, runner, result and reason.
     pub fn lines(&self, scenarios: &[&str], runners: &[&str]) -> String {
         let outcomes = self.outcomes.lock().unwrap_or_else(PoisonError::into_inner);
         let line = |((scenario, runner), outcome): (&(usize, usize), &Outcome)| {
@@ -59,7 +59,7 @@ impl Matrix {
         outcomes.iter().map(line).collect()
     }
 
-    /// Writes these lines into a file.
+    /// Writes the results to `file`, one tab-separated line per cell.
     pub fn write(&self, file: &Path, scenarios: &[&str], runners: &[&str]) -> Result<()> {
         fs::write(file, self.lines(scenarios, runners)).with_context(|| format!("cannot write {}", file.display()))
     }

@@ -1,5 +1,5 @@
-//! The stage of the native host: the real component, driven by the engine's loop on its in-process bus, in real time.
-//! What needs a virtual clock or hands on single frames is left to the stepped stages.
+//! Runs conformance scenarios on the real component, driven by the engine over its in-process bus
+//! in real time. Scenarios that need a virtual clock or frame-by-frame delivery are skipped.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -20,16 +20,16 @@ use crate::gate::Gate;
 use crate::status::Status;
 use crate::stepped::{CLUSTER, bodies, configure, mangled, to_core};
 
-/// A scenario that lets more time pass than this is not played in real time.
+/// Scenarios that advance the clock by more than this many milliseconds are not run in real time.
 const REAL_MS_MAX: u64 = 6_000;
 
-/// How often the roots are compared while things settle.
+/// The interval at which state digests are compared while waiting for convergence.
 const POLL: Duration = Duration::from_millis(10);
 
-/// An answer that takes longer fails the scenario.
+/// The request timeout. A slower response fails the scenario.
 const ANSWER: Duration = Duration::from_secs(30);
 
-/// Plays scenarios on driven replicas.
+/// Runs scenarios on in-process replicas that the engine drives.
 pub struct NativeRunner;
 
 impl Runner for NativeRunner {
@@ -39,8 +39,9 @@ impl Runner for NativeRunner {
 
     fn refuses(&self, scenario: &Scenario) -> Option<String> {
         let reason = scenario.steps.iter().find_map(|line| refuses(&line.step));
-        let reason =
-            reason.or_else(|| writes_unconfirmed(scenario).then_some("this host answers a write once it is confirmed"));
+        let reason = reason.or_else(|| {
+            writes_unconfirmed(scenario).then_some("this host acknowledges a write only after the broker confirms it")
+        });
         reason.map(str::to_owned).or_else(|| too_slow(scenario))
     }
 
@@ -54,7 +55,7 @@ impl Runner for NativeRunner {
     }
 }
 
-/// Why real time is too slow for a scenario.
+/// Returns a reason to skip the scenario if it would take too long in real time.
 pub fn too_slow(scenario: &Scenario) -> Option<String> {
     let advances = scenario.steps.iter().map(|line| match &line.step {
         Step::Act(act) => match &**act {
@@ -64,12 +65,12 @@ pub fn too_slow(scenario: &Scenario) -> Option<String> {
         Step::Ask(_) | Step::Settle(_) | Step::Members(_) | Step::Roots(_) | Step::Traffic(_) => 0,
     });
     let ms: u64 = advances.sum();
-    // Without the time itself, so that all of these are one reason.
+    // Omit the scenario's duration, so that the summary groups all these skips under one reason.
     let limit = REAL_MS_MAX / 1000;
     (ms > REAL_MS_MAX).then(|| format!("it lets more than {limit} s pass, and this runner has no virtual clock"))
 }
 
-/// Whether a scenario expects answers to writes that the broker does not take.
+/// Returns whether a scenario expects a write to succeed while the broker does not confirm it.
 fn writes_unconfirmed(scenario: &Scenario) -> bool {
     let mut mood = Mood::Fine;
     scenario.steps.iter().any(|line| match &line.step {
@@ -84,23 +85,27 @@ fn writes_unconfirmed(scenario: &Scenario) -> bool {
     })
 }
 
-/// What this stage cannot do.
+/// Returns the reason why this runner cannot execute `step`, or `None` if it can.
 fn refuses(step: &Step) -> Option<&'static str> {
     let act = match step {
         Step::Act(act) => act,
         Step::Ask(_) | Step::Settle(_) | Step::Members(_) | Step::Roots(_) => return None,
-        Step::Traffic(_) => return Some("traffic between real replicas has no exact figures"),
+        Step::Traffic(_) => return Some("traffic between real replicas cannot be counted exactly"),
     };
     match &**act {
         Act::Start(start) if start.clock_ms != 0 => Some("replicas share the real clock"),
-        Act::Start(start) if start.load.is_some() => Some("stored parts are handed in one by one only where stepped"),
+        Act::Start(start) if start.load.is_some() => {
+            Some("loading individual checkpoint parts needs a virtual-time runner")
+        }
         Act::Start(start) if start.config.component_hash.is_some() => {
-            Some("the engine tells the component's real hash")
+            Some("the engine reports the component's real hash")
         }
         Act::Freeze(freeze) if freeze.abruptly => Some("the drive loop never freezes without notice"),
-        Act::Thaw(thaw) if thaw.load.is_some() => Some("stored parts are handed in one by one only where stepped"),
+        Act::Thaw(thaw) if thaw.load.is_some() => {
+            Some("loading individual checkpoint parts needs a virtual-time runner")
+        }
         Act::Broker(broker) if !matches!(broker.mood, Mood::Fine | Mood::Refusing) => {
-            Some("the drive loop waits for a broker that does not answer")
+            Some("the drive loop waits for a broker that does not respond")
         }
         Act::Start(_)
         | Act::Freeze(_)
@@ -114,11 +119,11 @@ fn refuses(step: &Step) -> Option<&'static str> {
         | Act::Broker(_)
         | Act::Inject(_)
         | Act::Mangle(_) => None,
-        Act::Deliver(_) | Act::Reorder(_) => Some("real replicas do not wait from frame to frame"),
-        Act::Unbind(_) => Some("the bus deletes no inbox of a replica that lives"),
-        Act::Save(_) | Act::Spoil(_) => Some("stored parts are handled one by one only where stepped"),
+        Act::Deliver(_) | Act::Reorder(_) => Some("real replicas cannot be stepped frame by frame"),
+        Act::Unbind(_) => Some("the bus cannot delete the inbox of a running replica"),
+        Act::Save(_) | Act::Spoil(_) => Some("accessing individual checkpoint parts needs a virtual-time runner"),
         Act::Clock(_) => Some("replicas share the real clock"),
-        Act::Mark(_) => Some("traffic between real replicas has no exact figures"),
+        Act::Mark(_) => Some("traffic between real replicas cannot be counted exactly"),
     }
 }
 
@@ -136,7 +141,7 @@ struct Player {
     name: String,
     replica: Replica,
     awake: bool,
-    /// Its incarnation when it was frozen last.
+    /// The replica's incarnation at the time of its latest freeze.
     frozen: u64,
 }
 
@@ -187,7 +192,7 @@ impl NativeStage {
     fn status(&mut self, label: &str) -> Result<Status> {
         let request = Request { method: "GET".into(), path: "/v1/status".into(), ..Request::default() };
         let answer = self.request(label, &request, false)?;
-        serde_json::from_slice(&answer.body).context("the status is not as docs/reference/http-api.md has it")
+        serde_json::from_slice(&answer.body).context("the status does not match docs/reference/http-api.md")
     }
 
     fn gate(&self, label: &str) -> Result<&Gate> {
@@ -195,7 +200,7 @@ impl NativeStage {
         self.gates.get(&player.cluster).context("a cluster has a gate")
     }
 
-    /// What a replica has published, by this route or any, newest first.
+    /// Returns the frames that a replica has published, newest first, optionally filtered by route.
     fn published(&mut self, label: &str, route: Option<RouteKind>) -> Result<Vec<Vec<u8>>> {
         let player = self.find(label)?;
         let (name, incarnation) = (player.name.clone(), player.replica.incarnation());
@@ -203,22 +208,23 @@ impl NativeStage {
         Ok(frames.filter(|frame| route.is_none_or(|route| route == frame.route)).map(|frame| frame.body).collect())
     }
 
-    /// Changes the rules of every gate.
+    /// Applies `change` to the fault rules of every cluster.
     fn rule(&self, change: impl Fn(&mut Rules)) {
         self.gates.values().for_each(|gate| gate.with_rules(&change));
     }
 
-    /// Hands frames to a replica and waits until it has taken them.
+    /// Injects frames into a replica's inbox, and waits until the replica has processed them.
     fn hand(&mut self, label: &str, bodies: Vec<Vec<u8>>) -> Result<()> {
         let name = self.find(label)?.name.clone();
         let gate = self.gate(label)?.clone();
         bodies.into_iter().for_each(|body| gate.inject(&name, body));
         let until = Instant::now() + ANSWER;
         while !gate.is_taken(&name) {
-            ensure!(Instant::now() < until, "{label} does not take what it is handed");
+            ensure!(Instant::now() < until, "{label} did not consume the injected frames");
             std::thread::sleep(Duration::from_millis(1));
         }
-        // The loop takes commands only once a call is over: the answer says that the frames have been looked at.
+        // The replica handles requests only between calls, so a response proves that it has
+        // processed the frames.
         self.status(label).map(|_| ())
     }
 
@@ -254,7 +260,7 @@ impl Stage for NativeStage {
                 player.awake = true;
                 let frozen = player.frozen;
                 let is_anew = self.status(&thaw.label)?.incarnation > frozen;
-                ensure!(is_anew == thaw.anew, "whether it has started anew: {is_anew}");
+                ensure!(is_anew == thaw.anew, "unexpected value for `restarted`: {is_anew}");
             }
             Act::Kill(kill) => {
                 let player = self.find(&kill.label)?;
@@ -286,7 +292,7 @@ impl Stage for NativeStage {
                 let body = published.first().context("it has published nothing of this kind")?;
                 self.hand(&mangle.to, mangled(body))?;
             }
-            _ => bail!("this stage cannot do it: {act:?}"),
+            _ => bail!("this runner does not support the action: {act:?}"),
         }
         Ok(())
     }
@@ -296,7 +302,7 @@ impl Stage for NativeStage {
         ensure!(player.awake, "{label} is not awake");
         let replica = player.replica.clone();
         let answered = async { tokio::time::timeout(ANSWER, replica.invoke(from_request(&to_core(request)))).await };
-        let response = tokio()?.block_on(answered).with_context(|| format!("no answer within {ANSWER:?}"))??;
+        let response = tokio()?.block_on(answered).with_context(|| format!("no response within {ANSWER:?}"))??;
         Ok(Answer { status: response.status, headers: response.headers, body: response.body })
     }
 
@@ -304,8 +310,9 @@ impl Stage for NativeStage {
         let until = Instant::now() + Duration::from_millis(within_ms);
         loop {
             let groups = self.groups();
-            // What waits in an inbox may be a farewell, which changes no root. Looked at first: what was taken out of one is
-            // taken in before the next question is answered.
+            // An inbox may hold a leave message, which the state digests would not reveal. Check
+            // the inboxes first: a replica processes dequeued frames before it responds to the
+            // status request.
             let drained = |player: &Player| {
                 !player.awake || self.gates.get(&player.cluster).is_none_or(|gate| gate.is_drained(&player.name))
             };

@@ -1,5 +1,5 @@
-//! The stage of separate processes: each replica is a `dayfly node`, and they share nothing but RabbitMQ. A freeze is a
-//! SIGSTOP and a kill a SIGKILL.
+//! Runs replicas as separate `dayfly node` processes that share only RabbitMQ. A freeze is a
+//! SIGSTOP and a kill is a SIGKILL.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -23,22 +23,22 @@ use crate::status::Status;
 use crate::told::told;
 use dayfly_test_support::poll::await_that;
 
-/// Where the tests' RabbitMQ is.
+/// The environment variable with the URL of the test RabbitMQ.
 pub const BROKER_VARIABLE: &str = "DAYFLY_TEST_BROKER";
 
-/// How often the state of replicas is looked at while something is awaited.
+/// The polling interval while waiting for a replica's state to change.
 const POLL: Duration = Duration::from_millis(20);
 
-/// How long a replica may take to be complete and connected.
+/// The time allowed for a replica to connect and finish bootstrapping.
 const READY: Duration = Duration::from_secs(60);
 
-/// The URL of the tests' RabbitMQ.
+/// Returns the URL of the test RabbitMQ.
 pub fn broker_url() -> Result<String> {
     env::var(BROKER_VARIABLE)
         .with_context(|| format!("{BROKER_VARIABLE} does not name a RabbitMQ: run the tests by `cargo xtask test`"))
 }
 
-/// A name that no other cluster of this broker has.
+/// Returns a unique cluster name that starts with a sanitized form of `what`.
 pub fn fresh_cluster(what: &str) -> String {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -48,7 +48,7 @@ pub fn fresh_cluster(what: &str) -> String {
     format!("{what}-{:x}-{:x}-{number}", std::process::id(), since.as_millis())
 }
 
-/// A replica in a process of its own. Dropping it kills the process.
+/// A `dayfly node` child process. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Node {
     process: Process,
@@ -56,56 +56,58 @@ pub struct Node {
 }
 
 impl Node {
-    /// Runs `dayfly node` as a replica of this cluster, with further arguments, and waits until it serves HTTP; it may
-    /// still be filled.
+    /// Starts a node in `cluster` with additional arguments, and waits until it serves HTTP. The
+    /// node may still be bootstrapping.
     pub fn start(cluster: &str, name: &str, arguments: &[&str]) -> Result<Self> {
         Self::start_at(&broker_url()?, cluster, name, arguments)
     }
 
-    /// The same at the broker of this URL.
+    /// Starts a node that connects to the broker at the URL `broker`, and waits until it serves
+    /// HTTP.
     pub fn start_at(broker: &str, cluster: &str, name: &str, arguments: &[&str]) -> Result<Self> {
         let process = Process::listening(&command_line(broker, cluster, name, arguments))?;
         Ok(Self { process, name: name.to_owned() })
     }
 
-    /// As [`Self::start`], by a command that [`Process::listening_apart`] takes.
+    /// Like [`Self::start`], but launches the node with `command`, as [`Process::listening_apart`]
+    /// does.
     pub fn start_apart(command: Command, cluster: &str, name: &str, arguments: &[&str]) -> Result<Self> {
         let process = Process::listening_apart(command, &command_line(&broker_url()?, cluster, name, arguments))?;
         Ok(Self { process, name: name.to_owned() })
     }
 
-    /// The number of its process.
+    /// Returns the node's process id.
     pub fn id(&self) -> u32 {
         self.process.id()
     }
 
-    /// How it has ended, if it has.
+    /// Returns the node's exit status, or `None` if it is still running.
     pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
         self.process.ended()
     }
 
-    /// Its name.
+    /// Returns the replica's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Where it listens.
+    /// Returns the node's base URL.
     pub fn url(&self) -> &str {
         self.process.url()
     }
 
-    /// A client of it.
+    /// Creates an HTTP client for the node.
     pub fn client(&self) -> Result<Client> {
         Client::new(self.url())
     }
 
-    /// Its status.
+    /// Returns the node's `/v1/status`.
     pub fn status(&self) -> Result<Status> {
         let answer = self.client()?.get("/v1/status")?;
-        serde_json::from_slice(&answer.body).context("the status is not as docs/reference/http-api.md has it")
+        serde_json::from_slice(&answer.body).context("the status does not match docs/reference/http-api.md")
     }
 
-    /// Waits until it has the whole database and the broker.
+    /// Waits until the node has bootstrapped and is connected to the broker.
     pub fn await_ready(&self) -> Result<()> {
         let until = Instant::now() + READY;
         while self.client()?.get("/readyz")?.status != 200 {
@@ -115,34 +117,34 @@ impl Node {
         Ok(())
     }
 
-    /// Freezes it, as a platform that tells nobody does.
+    /// Freezes the node without warning, using SIGSTOP.
     pub fn freeze(&self) -> Result<()> {
         self.process.signal("STOP")
     }
 
-    /// Lets it go on.
+    /// Resumes the frozen node with SIGCONT.
     pub fn thaw(&self) -> Result<()> {
         self.process.signal("CONT")
     }
 
-    /// Kills it at once.
+    /// Kills the node with SIGKILL and waits for it to exit.
     pub fn kill(mut self) -> Result<()> {
         self.process.signal("KILL")?;
         self.process.wait().map(|_| ())
     }
 
-    /// Has it leave in good order.
+    /// Shuts the node down gracefully. Fails unless it exits successfully.
     pub fn leave(self) -> Result<()> {
         self.process.end().map(|_| ())
     }
 
-    /// Tells it to leave, and gives what it says of how that went.
+    /// Sends SIGINT to the node and returns its exit status.
     pub fn end(mut self) -> Result<ExitStatus> {
         self.process.signal("INT")?;
         self.process.wait()
     }
 
-    /// Waits until it ends by itself, and says how.
+    /// Waits for the node to exit and returns its exit status.
     pub fn wait(mut self) -> Result<ExitStatus> {
         self.process.wait()
     }
@@ -153,7 +155,7 @@ fn command_line<'a>(broker: &'a str, cluster: &'a str, name: &'a str, arguments:
     [&usual[..], arguments].concat()
 }
 
-/// Waits until all of these are done and agree; gives the root.
+/// Waits until all `nodes` have no pending work and the same state digest. Returns that digest.
 pub fn settle(nodes: &[&Node], within: Duration) -> Result<String> {
     let until = Instant::now() + within;
     loop {
@@ -166,7 +168,7 @@ pub fn settle(nodes: &[&Node], within: Duration) -> Result<String> {
     }
 }
 
-/// Plays scenarios on processes.
+/// Runs scenarios on `dayfly node` processes.
 pub struct NodeRunner;
 
 impl Runner for NodeRunner {
@@ -176,7 +178,7 @@ impl Runner for NodeRunner {
 
     fn refuses(&self, scenario: &Scenario) -> Option<String> {
         if scenario.steps.iter().any(|line| line.text.contains("\"cluster\":")) {
-            return Some("this stage gives each scenario a cluster of its own".to_owned());
+            return Some("this runner chooses the cluster name itself".to_owned());
         }
         let looks_at_members = scenario.steps.iter().any(|line| matches!(line.step, Step::Members(_)));
         let refused = scenario.steps.iter().find_map(|line| match &line.step {
@@ -198,25 +200,29 @@ impl Runner for NodeRunner {
     }
 }
 
-/// What this stage cannot do.
+/// Returns the reason why this runner cannot execute `step`, or `None` if it can.
 fn refuses(step: &Step, usual: &Settings) -> Option<&'static str> {
     let act = match step {
-        Step::Settle(settle) if settle.quiet => return Some("the program does not tell who is quiet"),
+        Step::Settle(settle) if settle.quiet => return Some("the binary does not report which replicas are idle"),
         Step::Ask(_) | Step::Settle(_) | Step::Members(_) | Step::Roots(_) => return None,
-        Step::Traffic(_) => return Some("traffic between real replicas has no exact figures"),
+        Step::Traffic(_) => return Some("traffic between real replicas cannot be counted exactly"),
         Step::Act(act) => act,
     };
     match &**act {
         Act::Start(start) if start.clock_ms != 0 => Some("replicas share the real clock"),
-        Act::Start(start) if start.load.is_some() => Some("stored parts are handed in one by one only where stepped"),
-        Act::Start(start) if start.refused.is_some() => Some("the program refuses such settings before it starts"),
+        Act::Start(start) if start.load.is_some() => {
+            Some("loading individual checkpoint parts needs a virtual-time runner")
+        }
+        Act::Start(start) if start.refused.is_some() => Some("the binary rejects these settings at startup"),
         Act::Start(start) if start.unnamed => Some("this stage finds its processes by their names"),
-        Act::Start(start) if start.lease_ms.is_some() => Some("a node prolongs its lease by itself"),
+        Act::Start(start) if start.lease_ms.is_some() => Some("a node renews its awake period automatically"),
         Act::Start(start) if start.founder.is_some_and(|founder| !founder) => {
-            Some("nobody tells a node whether it is the first")
+            Some("a node cannot be configured as a non-founder")
         }
         Act::Start(start) => told(usual, &start.config).err(),
-        Act::Thaw(thaw) if thaw.load.is_some() => Some("stored parts are handed in one by one only where stepped"),
+        Act::Thaw(thaw) if thaw.load.is_some() => {
+            Some("loading individual checkpoint parts needs a virtual-time runner")
+        }
         Act::Freeze(_) | Act::Thaw(_) | Act::Kill(_) | Act::Leave(_) | Act::Advance(_) => None,
         Act::Deliver(_)
         | Act::Partition(_)
@@ -228,26 +234,26 @@ fn refuses(step: &Step, usual: &Settings) -> Option<&'static str> {
         | Act::Mangle(_)
         | Act::Unbind(_)
         | Act::Mark(_) => Some("nothing stands between these processes and the real broker"),
-        Act::Save(_) | Act::Spoil(_) => Some("stored parts are handled one by one only where stepped"),
+        Act::Save(_) | Act::Spoil(_) => Some("accessing individual checkpoint parts needs a virtual-time runner"),
         Act::Clock(_) => Some("replicas share the real clock"),
     }
 }
 
-/// A replica that was started, and what became of it.
+/// A replica that the scenario has started, and its current state.
 struct Player {
     label: String,
     cluster: String,
     name: String,
-    /// None once it was killed or has left.
+    /// The running process, or `None` once the replica was killed or has left.
     node: Option<Node>,
     is_frozen: bool,
-    /// Its incarnation when it was frozen last.
+    /// The replica's incarnation at the time of its latest freeze.
     frozen: u64,
 }
 
 struct NodeStage {
     usual: Settings,
-    /// The usual cluster of this run. The names of others begin with it: no other run has them.
+    /// The unique name of this run's default cluster, and the prefix of its other cluster names.
     cluster: String,
     players: Vec<Player>,
 }
@@ -270,7 +276,8 @@ impl NodeStage {
         let is_first = !self.players.iter().any(|player| player.cluster == cluster);
         let node = Node::start(&cluster, &name, &flags)?;
         if is_first {
-            // It is the founder once it has found nobody.
+            // The first node founds the cluster after finding no peers. Wait for that before
+            // starting others.
             node.await_ready()?;
         }
         let label = start.label.clone();
@@ -285,7 +292,7 @@ impl NodeStage {
 
     fn node(&mut self, label: &str) -> Result<&Node> {
         let player = self.player(label)?;
-        player.node.as_ref().with_context(|| format!("{label} does not live"))
+        player.node.as_ref().with_context(|| format!("{label} is not running"))
     }
 }
 
@@ -306,20 +313,21 @@ impl Stage for NodeStage {
                 let node = self.node(&thaw.label)?;
                 node.thaw()?;
                 if thaw.anew {
-                    // It does with its first call, which a request may come before.
-                    await_that("it starts anew", || Ok(node.status()?.incarnation > frozen))?;
+                    // The replica restarts on its first tick after the thaw, and a request may
+                    // arrive before that.
+                    await_that("the replica restarts", || Ok(node.status()?.incarnation > frozen))?;
                 }
                 self.player(&thaw.label)?.is_frozen = false;
             }
             Act::Kill(kill) => {
                 let node = self.player(&kill.label)?.node.take();
-                node.with_context(|| format!("{} does not live", kill.label))?.kill()?;
+                node.with_context(|| format!("{} is not running", kill.label))?.kill()?;
             }
             Act::Leave(leave) => {
                 let node = self.player(&leave.label)?.node.take();
-                node.with_context(|| format!("{} does not live", leave.label))?.leave()?;
+                node.with_context(|| format!("{} is not running", leave.label))?.leave()?;
             }
-            _ => bail!("this stage cannot do it: {act:?}"),
+            _ => bail!("this runner does not support the action: {act:?}"),
         }
         Ok(())
     }
@@ -336,7 +344,7 @@ impl Stage for NodeStage {
             nodes.push(node);
             labels.push(player.label.clone());
         }
-        // Processes that start and a broker that stores take their time.
+        // Allow extra time for process startup and for the broker's disk writes.
         let within = Duration::from_millis(within_ms) + READY;
         clusters.into_values().map(|(nodes, labels)| settle(&nodes, within).map(|_| labels)).collect()
     }
@@ -359,7 +367,7 @@ impl Stage for NodeStage {
         for player in self.players {
             match player.node {
                 Some(node) if player.is_frozen => node.kill()?,
-                // Its inbox goes with it.
+                // A graceful shutdown also deletes the node's inbox on the broker.
                 Some(node) => node.leave()?,
                 None => {}
             }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use dayfly_engine::broker::BoxFuture;
 use dayfly_engine::{Objects, VaultError};
 
-/// The store. Every request succeeds at once.
+/// An in-memory object store in which every request succeeds immediately.
 #[derive(Default)]
 pub struct MemoryObjects(Mutex<State>);
 
@@ -18,26 +18,26 @@ struct State {
     traffic: BilledTraffic,
 }
 
-/// The requests that a provider would bill.
+/// Counts of the requests that a cloud provider would bill.
 #[derive(Clone, Copy, Default)]
 pub struct BilledTraffic {
-    /// The bytes of all uploads.
+    /// The total size of all uploads in bytes.
     pub uploaded_bytes: u64,
-    /// Uploads.
+    /// The number of PUT requests.
     pub puts: u64,
-    /// Listings.
+    /// The number of LIST requests.
     pub lists: u64,
-    /// Downloads.
+    /// The number of GET requests.
     pub gets: u64,
 }
 
 impl MemoryObjects {
-    /// The traffic since the last call.
+    /// Returns the request counts since the previous call, and resets them.
     pub fn take_traffic(&self) -> BilledTraffic {
         std::mem::take(&mut self.state().traffic)
     }
 
-    /// The contents of all objects.
+    /// Returns the contents of all stored objects.
     pub fn bodies(&self) -> Vec<Bytes> {
         self.state().objects.values().cloned().collect()
     }

@@ -1,4 +1,5 @@
-//! A load of real operations: what a package index says, as counters, sets and registers. From apt, or made up.
+//! A realistic workload that stores a package index as counters, sets and registers. The index
+//! comes from apt or is generated.
 
 use std::io::BufRead;
 
@@ -7,20 +8,20 @@ use serde_json::{Value, json};
 
 use crate::chance::Chance;
 
-/// A package.
+/// One entry of a package index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Package {
-    /// Its name.
+    /// The package name.
     pub name: String,
-    /// Its version.
+    /// The package version.
     pub version: String,
-    /// The section that it is filed under.
+    /// The archive section, such as `net`.
     pub section: String,
-    /// Who maintains it.
+    /// The maintainer's name and email address.
     pub maintainer: String,
 }
 
-/// Reads the stanzas of a package index, as `apt-cache dumpavail` prints them.
+/// Parses a package index in the format of `apt-cache dumpavail`, skipping incomplete entries.
 pub fn read(index: impl BufRead) -> Result<Vec<Package>> {
     let mut packages = Vec::new();
     let mut package = Package::default();
@@ -53,7 +54,7 @@ fn push(packages: &mut Vec<Package>, package: Package) {
     }
 }
 
-/// Makes up an index of so many packages; the same for the same seed.
+/// Generates an index of `count` packages. The result depends only on the arguments.
 pub fn generate(count: usize, seed: u64) -> Vec<Package> {
     let mut chance = Chance::new(seed, "package index");
     let sections = ["admin", "devel", "games", "libs", "net", "non-free/games", "python", "science", "utils", "web"];
@@ -62,7 +63,7 @@ pub fn generate(count: usize, seed: u64) -> Vec<Package> {
             name: format!("package-{number}"),
             version: format!("{}.{}~rc1-{}", chance.below(10), chance.below(100), chance.below(9)),
             section: sections[pick(&mut chance, sections.len())].to_owned(),
-            // A few maintain most packages, as in life.
+            // Skew the distribution, since in real indexes a few maintainers own most packages.
             maintainer: {
                 let bound = 1 + chance.below(40);
                 format!("Máintainer {} <m@example.org>", chance.below(bound))
@@ -75,7 +76,7 @@ fn pick(chance: &mut Chance, count: usize) -> usize {
     usize::try_from(chance.below(count as u64)).unwrap_or(0)
 }
 
-/// What the index says: three operations a package.
+/// Returns the operations that store an index, three per package.
 pub fn operations(packages: &[Package]) -> Vec<Value> {
     let of_one = |package: &Package| {
         [
@@ -87,8 +88,8 @@ pub fn operations(packages: &[Package]) -> Vec<Value> {
     packages.iter().flat_map(of_one).collect()
 }
 
-/// What happens to made-up packages afterwards: new versions, new maintainers, removals. Later operations undo what
-/// earlier ones did, so their order matters.
+/// Generates later changes to `packages`: new versions, new maintainers and removals. Later
+/// operations overwrite earlier ones, so their order matters.
 pub fn changes(packages: &[Package], seed: u64) -> Vec<Value> {
     let mut chance = Chance::new(seed, "package changes");
     let mut now = packages.to_vec();

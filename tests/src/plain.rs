@@ -1,5 +1,5 @@
-//! The plain sequential program that a cluster's state is compared with: it applies operations one after the other, and
-//! knows nothing of replicas. It has the types that loads are made of.
+//! A sequential reference model to compare a cluster's state with. It applies operations in order,
+//! without replication, and supports only the types that the bulk load tests use.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,26 +10,26 @@ use serde_json::Value;
 
 use crate::client::Client;
 
-/// A key: type and name.
+/// A key, as its type name and its key name.
 pub type Key = (String, String);
 
-/// What one key holds.
+/// The value of one key in the model.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Cell {
     Count(u64),
-    /// Elements by their JSON.
+    /// The elements of a set, each serialized as JSON.
     Set(BTreeSet<String>),
     Register(Value),
 }
 
-/// The state after some operations.
+/// The expected database contents after a sequence of operations.
 #[derive(Clone, Debug, Default)]
 pub struct Plain {
     cells: BTreeMap<Key, Cell>,
 }
 
 impl Plain {
-    /// The state after all operations of a file of JSON lines.
+    /// Builds the model by applying `lines`, each of which is an operation in JSON.
     pub fn of_lines<'l>(lines: impl IntoIterator<Item = &'l str>) -> Result<Self> {
         let mut plain = Self::default();
         for (number, line) in lines.into_iter().enumerate() {
@@ -38,7 +38,7 @@ impl Plain {
         Ok(plain)
     }
 
-    /// Applies one operation.
+    /// Applies one operation, given as a line of JSON.
     pub fn apply(&mut self, line: &str) -> Result<()> {
         let operation: BTreeMap<String, Value> = serde_json::from_str(line)?;
         ensure!(operation.len() == 3, "not exactly type, key and one operation");
@@ -64,7 +64,7 @@ impl Plain {
             ("orset", "add" | "remove") => {
                 let elements = argument.as_array().context("no elements")?.iter().map(Value::to_string);
                 let Cell::Set(set) = self.cells.entry(key.clone()).or_insert(Cell::Set(BTreeSet::new())) else {
-                    bail!("a set that is none")
+                    bail!("the key is not a set")
                 };
                 if verb == "add" {
                     set.extend(elements);
@@ -80,27 +80,28 @@ impl Plain {
             ("lwwregister", "set") => {
                 self.cells.insert(key, Cell::Register(argument.clone()));
             }
-            (kind, verb) => bail!("the plain program has no {verb} of a {kind}"),
+            (kind, verb) => bail!("the model does not support {verb} on a {kind}"),
         }
         Ok(())
     }
 
-    /// Puts the mark that `dayfly load --mark KEY` leaves: a maxregister of the last line that was applied.
+    /// Adds the progress marker that `dayfly load --mark KEY` writes: a `maxregister` holding the
+    /// number of the last applied line.
     pub fn put_mark(&mut self, key: &str, line: usize) {
         self.cells.insert(("maxregister".to_owned(), key.to_owned()), Cell::Register(line.into()));
     }
 
-    /// How many keys there are.
+    /// Returns the number of keys.
     pub fn len(&self) -> usize {
         self.cells.len()
     }
 
-    /// Whether there is no key.
+    /// Returns whether the model has no keys.
     pub fn is_empty(&self) -> bool {
         self.cells.is_empty()
     }
 
-    /// The keys with their values as the HTTP API shows them.
+    /// Returns all keys with their values, in the format of the HTTP API.
     pub fn values(&self) -> BTreeMap<Key, Value> {
         let value = |cell: &Cell| match cell {
             Cell::Count(count) => Value::from(*count),
@@ -112,15 +113,15 @@ impl Plain {
         self.cells.iter().map(|(key, cell)| (key.clone(), value(cell))).collect()
     }
 
-    /// Compares everything that a server holds with this state, keys and values. Gives at most so many differences, each
-    /// for people; none if the two are equal.
+    /// Compares a server's keys and values with the model. Returns descriptions of up to `at_most`
+    /// differences, or an empty list if they match.
     pub fn differences(&self, client: &mut Client, at_most: usize) -> Result<Vec<String>> {
         let expected = self.values();
         let mut differences = Vec::new();
         let listed = list_keys(|target| client.get(target))?;
         let missing = expected.keys().filter(|key| !listed.contains(*key)).map(|key| format!("{key:?} is missing"));
         let surplus =
-            listed.iter().filter(|key| !expected.contains_key(*key)).map(|key| format!("{key:?} is too much"));
+            listed.iter().filter(|key| !expected.contains_key(*key)).map(|key| format!("{key:?} is unexpected"));
         differences.extend(missing.chain(surplus).take(at_most));
         for ((kind, key), value) in &expected {
             if differences.len() >= at_most {
@@ -138,10 +139,10 @@ impl Plain {
     }
 }
 
-/// Every key that a server lists, which is asked for one page after the other.
+/// Returns all keys of a server by paging through `/v1/keys`. `get` performs each request.
 ///
 /// # Errors
-/// It gives no page.
+/// Fails if a request fails or does not return a page of keys.
 pub fn list_keys(mut get: impl FnMut(&str) -> Result<Answer>) -> Result<BTreeSet<Key>> {
     let mut keys = BTreeSet::new();
     let mut target = "/v1/keys?limit=1000".to_owned();
@@ -178,7 +179,7 @@ mod tests {
             r#"{"type":"lwwregister","key":"d","set":1}"#,
             r#"{"type":"lwwregister","key":"d","delete":true}"#,
         ];
-        let values = Plain::of_lines(lines).expect("proper lines").values();
+        let values = Plain::of_lines(lines).expect("valid lines").values();
         let key = |kind: &str, name: &str| (kind.to_owned(), name.to_owned());
         let expected = BTreeMap::from([
             (key("gcounter", "c"), serde_json::json!(5)),

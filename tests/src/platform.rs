@@ -1,9 +1,10 @@
-//! A platform of functions on this machine, as AWS Lambda is one: any number of execution environments of one function,
-//! each the real program `bootstrap`, which is really stopped between its invocations and killed when it is old.
+//! A local emulation of AWS Lambda with many execution environments for one function. Each
+//! environment is a real `bootstrap` process, which is frozen between invocations and killed at a
+//! configurable age.
 //!
-//! An invocation takes an environment that is frozen, else it starts another: a cold start. An environment has one
-//! invocation at a time, from the event until it is frozen again, so that it is busy while it lingers. What that would
-//! cost is counted as AWS bills it, see [`Bill`].
+//! An invocation reuses a frozen environment, or else cold-starts a new one. An environment handles
+//! one invocation at a time, and stays busy while it lingers, until it is frozen again. [`Bill`]
+//! tracks what AWS would charge.
 
 mod bill;
 mod environment;
@@ -28,34 +29,35 @@ pub use self::front::Front;
 pub use self::pid::{Memory, Pid};
 use crate::function::{Outcome, read_answer, url_event};
 
-/// How often it is looked whether an environment has reached its age.
+/// The interval at which frozen environments are checked for their maximum age.
 const REAP: Duration = Duration::from_millis(100);
-/// How long the end of all invocations is waited for: longer than any may take.
+/// The timeout when waiting for all invocations to finish. It exceeds the invocation time limit.
 const PATIENCE: Duration = Duration::from_secs(180);
-/// For how long an event that nobody waits for is tried again while there is no room. AWS does so for six hours.
+/// How long a throttled asynchronous invocation is retried. AWS retries for six hours.
 const LATER: Duration = Duration::from_secs(300);
-/// The pause between two such tries.
+/// The delay between retries of a throttled asynchronous invocation.
 const LATER_PAUSE: Duration = Duration::from_secs(1);
 
-/// What a platform goes by.
+/// The configuration of the emulated Lambda platform.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The function's name.
     pub function: String,
-    /// The cluster of its replicas.
+    /// The cluster that the function's replicas join.
     pub cluster: String,
-    /// Further variables of the function; they stand above the usual ones.
+    /// Additional environment variables for the function, which override the defaults.
     pub variables: Vec<(String, String)>,
-    /// Its memory in MiB: told to it, and billed. It is not a limit here.
+    /// The memory size in MiB. It is reported to the function and billed, but not enforced.
     pub memory_mib: u32,
-    /// How many invocations there may be at a time.
+    /// The maximum number of concurrent invocations.
     pub concurrency: usize,
-    /// At which age an environment is reclaimed, as soon as it is frozen; none: never.
+    /// The age after which a frozen environment is killed, or `None` to keep it forever.
     pub reclaim_after: Option<Duration>,
 }
 
 impl Settings {
-    /// Those of a function `dayfly` of 256 MiB in this cluster, with a hundred invocations at a time and no reclaim.
+    /// Returns the defaults for `cluster`: a function `dayfly` with 256 MiB, a concurrency limit of
+    /// 100, and no age limit.
     pub fn of(cluster: &str) -> Self {
         Self {
             function: "dayfly".to_owned(),
@@ -68,81 +70,81 @@ impl Settings {
     }
 }
 
-/// Why an invocation did not come about.
+/// The reason why an invocation produced no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// There were as many as there may be.
-    #[error("there are as many invocations as there may be: ask again later")]
+    /// The concurrency limit was reached.
+    #[error("the concurrency limit is reached: retry later")]
     Throttled,
-    /// A new environment did not come to events, for this reason.
-    #[error("a new environment does not come to events: {0}")]
+    /// A new environment failed to initialize, with this error.
+    #[error("a new environment failed to initialize: {0}")]
     NotStarted(String),
-    /// The environment ended before it answered, for this reason.
-    #[error("the environment ended before it answered: {0}")]
+    /// The environment died before responding, with this error.
+    #[error("the environment exited before responding: {0}")]
     Died(String),
-    /// The platform ends.
-    #[error("the platform ends")]
+    /// The platform is shutting down.
+    #[error("the platform is shutting down")]
     Closed,
 }
 
-/// An environment, as it is told.
+/// A snapshot of one execution environment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Shown {
-    /// The name of its log stream, which no other environment ever has.
+    /// The environment's log stream name, which is unique.
     pub name: String,
-    /// Its process.
+    /// The environment's process.
     pub pid: Pid,
-    /// How long ago it was started, in milliseconds.
+    /// The time since the environment started, in milliseconds.
     pub age_ms: u64,
-    /// Whether it has an invocation, or lingers after one.
+    /// Whether the environment is handling an invocation or lingering after one.
     pub busy: bool,
-    /// How many invocations it has begun.
+    /// The number of invocations that the environment has started.
     pub invocations: u64,
 }
 
-/// All that there is and was.
+/// A snapshot of the platform's environments and usage.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Standing {
     /// The function's name.
     pub function: String,
-    /// Its memory in MiB.
+    /// The function's memory size in MiB.
     pub memory_mib: u32,
-    /// The environments that live, oldest first.
+    /// The live environments, oldest first.
     pub environments: Vec<Shown>,
-    /// What has been counted.
+    /// The usage counters since the platform started.
     #[serde(flatten)]
     pub bill: Bill,
-    /// What is billed: GiB times seconds.
+    /// The billed usage in GiB-seconds.
     pub gb_s: f64,
 }
 
-/// A platform. Dropping it kills its environments.
+/// The emulated Lambda platform. Dropping it kills its environments.
 pub struct Platform {
     shared: Arc<Shared>,
 }
 
-/// What invocations and the front have in common.
+/// State shared by the platform handle, the invocation threads and the HTTP server.
 struct Shared {
     settings: Settings,
     state: Mutex<State>,
-    /// Told when an invocation is over.
+    /// Notified whenever an invocation finishes.
     over: Condvar,
     closed: AtomicBool,
 }
 
 #[derive(Default)]
 struct State {
-    /// Those that are frozen, the longest first.
+    /// The frozen environments, least recently used first.
     idle: VecDeque<Environment>,
-    /// All that live, by their numbers.
+    /// All live environments, by number.
     known: BTreeMap<u64, Known>,
-    /// How many have an invocation, or are being started for one.
+    /// The number of environments that are handling an invocation or starting up for one.
     busy: usize,
     started: u64,
     bill: Bill,
 }
 
-/// What is told of an environment, wherever it is now.
+/// Metadata of an environment, which stays available while an invocation thread owns it.
 struct Known {
     name: String,
     pid: Pid,
@@ -152,7 +154,8 @@ struct Known {
 }
 
 impl Platform {
-    /// A platform without environments. The broker is the tests' (see [`crate::node::broker_url`]).
+    /// Starts a platform with no environments. Functions use the broker at
+    /// [`crate::node::broker_url`].
     pub fn start(settings: Settings) -> Self {
         let shared = Shared { settings, state: Mutex::default(), over: Condvar::new(), closed: AtomicBool::new(false) };
         let shared = Arc::new(shared);
@@ -161,27 +164,27 @@ impl Platform {
         Self { shared }
     }
 
-    /// Invokes the function with this event and waits for its answer, not for what follows that.
+    /// Invokes the function and waits for its response, but not for the lingering that follows.
     ///
     /// # Errors
-    /// There is no answer.
+    /// Fails if the invocation is throttled, its environment fails, or the platform shuts down.
     pub fn invoke(&self, event: Value) -> Result<Outcome, Refused> {
         self.shared.invoke(event)
     }
 
-    /// Asks it as its URL does.
+    /// Sends an HTTP request to the function, as a function URL event.
     ///
     /// # Errors
-    /// There is no answer, or it is an error or none of HTTP.
+    /// Fails if the invocation fails or does not return an HTTP response.
     pub fn ask(&self, request: &Request) -> Result<Answer> {
         read_answer(&self.invoke(url_event(request))?.answer()?)
     }
 
-    /// Invokes the function so many times at once, so that each takes an environment of its own, to be awake for so many
-    /// seconds. Gives what they answer.
+    /// Sends `count` concurrent wake events, so that each keeps a separate environment awake for
+    /// `seconds`. Returns their responses.
     ///
     /// # Errors
-    /// One has no answer, or answers with an error.
+    /// Fails if any of the invocations fails.
     pub fn wake_at_once(&self, count: usize, seconds: u64) -> Result<Vec<Value>> {
         thread::scope(|scope| {
             let wake = || self.invoke(json!({"wake": {"seconds": seconds}}))?.answer();
@@ -190,20 +193,21 @@ impl Platform {
         })
     }
 
-    /// All that there is and was.
+    /// Returns a snapshot of the environments and the usage counters.
     pub fn standing(&self) -> Standing {
         self.shared.standing()
     }
 
-    /// Waits until no invocation is left, lingering included: all that was begun is counted then.
+    /// Waits until all invocations have finished lingering, at which point they have all been
+    /// billed.
     ///
     /// # Errors
-    /// It takes longer than an invocation may.
+    /// Fails if an invocation outlasts its time limit.
     pub fn await_idle(&self) -> Result<()> {
         let state = self.shared.lock();
         let waited = self.shared.over.wait_timeout_while(state, PATIENCE, |state| state.busy > 0);
         let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        ensure!(state.busy == 0, "there are invocations that do not end");
+        ensure!(state.busy == 0, "invocations are still running after the timeout");
         Ok(())
     }
 }
@@ -213,7 +217,8 @@ impl Drop for Platform {
         self.shared.closed.store(true, Ordering::SeqCst);
         let idle = std::mem::take(&mut self.shared.lock().idle);
         idle.into_iter().for_each(Environment::kill);
-        // Those with an invocation notice it by themselves. Who ends now has nobody to tell that one did not.
+        // Busy environments see `closed` and stop themselves. A timeout cannot be reported from
+        // `drop`.
         let _ = self.await_idle();
     }
 }
@@ -235,8 +240,9 @@ impl Shared {
         told.recv().unwrap_or_else(|_| Err(Refused::Died("its invocation was given up".to_owned())))
     }
 
-    /// Invokes it when there is room, and has nobody wait for the answer. What fails is not tried again, as AWS would
-    /// do twice: none of our events is meant for that.
+    /// Invokes the function asynchronously, retrying while it is throttled. Unlike AWS, which
+    /// retries twice, this does not retry a failed invocation, since none of Dayfly's events relies
+    /// on that.
     fn invoke_later(self: &Arc<Self>, event: Value) {
         let shared = Arc::clone(self);
         thread::spawn(move || {
@@ -247,9 +253,11 @@ impl Shared {
         });
     }
 
-    /// An environment for an invocation, and how long its initialisation took if it is a new one.
+    /// Acquires an environment for an invocation. Also returns its initialization time, which is
+    /// zero for a reused environment.
     ///
-    /// The one that has been frozen for longest is taken. AWS does not say which one it takes; so all are used alike.
+    /// AWS does not document which frozen environment it picks. This takes the least recently used,
+    /// so that all get equal use.
     fn take(&self) -> Result<(Environment, Duration), Refused> {
         let mut gone = Vec::new();
         let taken = self.take_idle(&mut gone);
@@ -282,8 +290,8 @@ impl Shared {
         }
     }
 
-    /// Takes a frozen one, or a number for a new one; none: the platform ends. Those that are not to be used go to
-    /// `gone`.
+    /// Takes a frozen environment, or reserves the number for a new one. Returns `None` during
+    /// shutdown. Dead and expired environments are moved to `gone` for the caller to kill.
     fn take_idle(&self, gone: &mut Vec<Environment>) -> Result<Option<Taken>, Refused> {
         let mut state = self.lock();
         if self.is_closed() {
@@ -310,7 +318,7 @@ impl Shared {
         Ok(Some(Taken::Number(state.started)))
     }
 
-    /// Why a frozen environment is not to be used any more, if it is not.
+    /// Returns the reason to discard a frozen environment, or `None` if it can be reused.
     fn end_of(&self, environment: &Environment) -> Option<End> {
         if !environment.is_alive() {
             return Some(End::Died);
@@ -319,13 +327,13 @@ impl Shared {
         is_old.then_some(End::Reclaimed)
     }
 
-    /// An invocation from its event to the freeze.
+    /// Runs one invocation, from delivering the event until the environment is frozen again.
     fn run(&self, environment: Environment, init: Duration, event: Value, tell: &Sender<Result<Outcome, Refused>>) {
         let begun = Instant::now();
         let outcome = environment.answer(event, || self.is_closed());
         let is_error = !matches!(outcome, Ok(Outcome::Answer(_)));
         let has_answered = outcome.is_ok();
-        // Who asked may have gone.
+        // The caller may have stopped waiting for the result.
         let _ = tell.send(outcome);
         let frozen = has_answered && environment.await_frozen(|| self.is_closed());
         let billed = init + begun.elapsed();
@@ -355,7 +363,8 @@ impl Shared {
         if let Some(environment) = gone {
             environment.kill();
         }
-        // Only now, so that who waits for this finds no process either.
+        // Decrement after the kill, so that `await_idle` does not return while the process still
+        // exists.
         self.lock().busy -= 1;
         self.over.notify_all();
     }
@@ -389,23 +398,23 @@ impl State {
     }
 }
 
-/// How an environment ended.
+/// The reason why an environment was discarded.
 enum End {
-    /// The platform took it.
+    /// The platform killed the environment.
     Reclaimed,
-    /// By itself.
+    /// The environment exited or failed to freeze.
     Died,
 }
 
-/// What an invocation gets.
+/// The environment assigned to an invocation.
 enum Taken {
-    /// An environment that was frozen.
+    /// An existing, frozen environment.
     Idle(Environment),
-    /// The number for a new one.
+    /// The number of a new environment, which the caller must start.
     Number(u64),
 }
 
-/// Reclaims environments that reach their age while they are frozen, until the platform is gone.
+/// Periodically kills frozen environments that exceed the age limit, until the platform is dropped.
 fn reap(platform: &Weak<Shared>) {
     while let Some(shared) = platform.upgrade() {
         if shared.is_closed() {

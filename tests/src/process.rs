@@ -1,4 +1,4 @@
-//! A process of the real program that serves HTTP.
+//! Runs the `dayfly` binary as a child process that serves HTTP, and captures its output.
 
 use std::env;
 use std::io::{BufRead, BufReader};
@@ -13,10 +13,11 @@ use anyhow::{Context, Result, bail, ensure};
 use dayfly_test_support::poll::TIMEOUT;
 use serde_json::Value;
 
-/// How often it is looked whether it stands or has ended.
+/// The polling interval while waiting for the process to listen or exit.
 const POLL: Duration = Duration::from_millis(20);
 
-/// The program: where `DAYFLY_PROGRAM` says, else beside the folder in which cargo put this test.
+/// Returns the path of the `dayfly` binary: `DAYFLY_PROGRAM` if set, otherwise the binary that
+/// cargo built next to the test's directory.
 pub fn program_file() -> Result<PathBuf> {
     if let Some(told) = env::var_os("DAYFLY_PROGRAM") {
         return Ok(told.into());
@@ -29,7 +30,7 @@ pub fn program_file() -> Result<PathBuf> {
     )
 }
 
-/// A running process. Dropping it kills the process.
+/// A running `dayfly` process. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Process {
     child: Child,
@@ -38,13 +39,15 @@ pub struct Process {
 }
 
 impl Process {
-    /// Runs the program with these arguments, among them `--json`, and waits until it says where it listens.
+    /// Runs `dayfly` and waits until it prints its listen address. `arguments` must include
+    /// `--json`.
     pub fn listening(arguments: &[&str]) -> Result<Self> {
         Self::run(Command::new(program_file()?), arguments)
     }
 
-    /// The same with this command before the arguments: the program, in an environment of its own or behind another one
-    /// that becomes it. Ctrl-C at the terminal does not end it: whoever runs it may have to ask it something yet.
+    /// Runs `command`, which is `dayfly` or a wrapper that execs it, and waits until it listens. It
+    /// gets a separate process group, so that Ctrl-C does not stop it while the caller still needs
+    /// it.
     pub fn listening_apart(mut command: Command, arguments: &[&str]) -> Result<Self> {
         command.process_group(0);
         Self::run(command, arguments)
@@ -53,7 +56,7 @@ impl Process {
     fn run(mut command: Command, arguments: &[&str]) -> Result<Self> {
         let mut child = command
             .args(arguments)
-            // What is usual would hide what is not.
+            // Log only errors, so that routine messages do not bury them.
             .env("DAYFLY_LOG_LEVEL", "error")
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -79,62 +82,62 @@ impl Process {
                 process.url = url.to_owned();
                 return Ok(process);
             }
-            ensure!(Instant::now() < until, "it does not say where it listens: {:?}", process.told());
+            ensure!(Instant::now() < until, "dayfly did not print its listen address: {:?}", process.told());
             thread::sleep(POLL);
         }
     }
 
-    /// Where it listens.
+    /// Returns the base URL on which the process listens.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// Its number in the system.
+    /// Returns the process id.
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// How it has ended, if it has.
+    /// Returns the exit status, or `None` if the process is still running.
     pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
         Ok(self.child.try_wait()?)
     }
 
-    /// The lines that it has written so far.
+    /// Returns the lines printed to stdout so far, parsed as JSON where possible.
     pub fn told(&self) -> Vec<Value> {
         self.told.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Sends it a signal (`INT`, `STOP`, `CONT`, `KILL`).
+    /// Sends the process a signal, such as `INT`, `STOP`, `CONT` or `KILL`.
     pub fn signal(&self, signal: &str) -> Result<()> {
         let sent = Command::new("kill").args([&format!("-{signal}"), &self.child.id().to_string()]).status()?;
-        ensure!(sent.success(), "no {signal} can be sent to it");
+        ensure!(sent.success(), "cannot send {signal} to the process");
         Ok(())
     }
 
-    /// Waits until it has ended.
+    /// Waits for the process to exit and returns its exit status.
     pub fn wait(&mut self) -> Result<ExitStatus> {
         let until = Instant::now() + TIMEOUT;
         loop {
             if let Some(ended) = self.child.try_wait()? {
                 return Ok(ended);
             }
-            ensure!(Instant::now() < until, "it does not end");
+            ensure!(Instant::now() < until, "the process did not exit in time");
             thread::sleep(POLL);
         }
     }
 
-    /// Ends it as Ctrl-C does, and gives what it wrote. An error if it does not end well.
+    /// Stops the process with SIGINT and returns its output. Fails unless it exits successfully.
     pub fn end(mut self) -> Result<Vec<Value>> {
         self.signal("INT")?;
         let ended = self.wait()?;
-        ensure!(ended.success(), "it ended with {ended}");
+        ensure!(ended.success(), "the process exited with {ended}");
         Ok(self.told())
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // Ignore errors, since the process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -1,4 +1,4 @@
-//! The stage of the real program: `dayfly up` in a process of its own, reached over HTTP as clients reach it.
+//! Runs conformance scenarios against a `dayfly up` child process, using only its HTTP API.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,7 +20,7 @@ use crate::process::Process;
 use crate::status::Status;
 use dayfly_test_support::poll::await_that;
 
-/// How often the roots are compared while things settle.
+/// The interval at which state digests are compared while waiting for convergence.
 const POLL: Duration = Duration::from_millis(20);
 
 /// A running `dayfly up`. Dropping it kills the process.
@@ -30,28 +30,28 @@ pub struct Program {
 }
 
 impl Program {
-    /// Runs `dayfly up` with these arguments, on a port of its own, and waits until it stands.
+    /// Starts `dayfly up` with these arguments on a free port, and waits until it listens.
     pub fn up(arguments: &[&str]) -> Result<Self> {
         let usual = ["up", "--json", "--listen", "127.0.0.1:0"];
         Ok(Self { process: Process::listening(&[&usual[..], arguments].concat())? })
     }
 
-    /// Where it listens.
+    /// Returns the base URL on which the process listens.
     pub fn url(&self) -> &str {
         self.process.url()
     }
 
-    /// The lines that it has written so far.
+    /// Returns the lines that the process has printed to stdout so far.
     pub fn told(&self) -> Vec<Value> {
         self.process.told()
     }
 
-    /// Ends it as Ctrl-C does, and gives what it wrote. An error if it does not end well.
+    /// Stops the process with SIGINT and returns its output. Fails unless it exits successfully.
     pub fn end(self) -> Result<Vec<Value>> {
         self.process.end()
     }
 
-    /// The names of all replicas, of which there are so many: waits until the one that is asked has heard of all.
+    /// Waits until a replica lists exactly `count` members, and returns their names.
     pub fn all_members(&self, count: usize) -> Result<Vec<String>> {
         let mut known = Vec::new();
         await_that(&format!("a replica knows all {count}"), || {
@@ -61,7 +61,7 @@ impl Program {
         Ok(known)
     }
 
-    /// The members that a replica lists as neither gone nor left.
+    /// Returns the names of the members that a replica lists, except those that are gone.
     pub fn members(&self) -> Result<Vec<String>> {
         let answer = Client::new(self.url())?.get("/v1/members")?;
         let body: Value = serde_json::from_slice(&answer.body).context("the members are no JSON")?;
@@ -71,21 +71,21 @@ impl Program {
     }
 }
 
-/// Programs that wait for another scenario, by how many replicas they have.
+/// Idle `dayfly up` processes that another scenario can reuse, keyed by their number of replicas.
 type Idle = Arc<Mutex<BTreeMap<usize, Vec<Program>>>>;
 
-/// Plays scenarios on the real program. Programs are used again where the scenario cannot tell.
+/// Runs scenarios on `dayfly up`. A process is reused unless the scenario could observe the reuse.
 pub struct ProgramRunner {
     idle: Idle,
 }
 
 impl ProgramRunner {
-    /// A runner without programs yet.
+    /// Creates a runner with no idle processes.
     pub fn new() -> Self {
         Self { idle: Arc::default() }
     }
 
-    /// Ends the programs that wait for another scenario.
+    /// Kills all idle processes.
     pub fn end_all(&self) {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
@@ -97,7 +97,7 @@ impl Default for ProgramRunner {
     }
 }
 
-/// How many replicas a scenario begins with.
+/// Returns the number of replicas that a scenario starts before its first other step.
 fn replicas(scenario: &Scenario) -> usize {
     let starts = |step: &Step| matches!(step, Step::Act(act) if matches!(&**act, Act::Start(_)));
     scenario.steps.iter().take_while(|line| starts(&line.step)).count()
@@ -143,10 +143,11 @@ impl Runner for ProgramRunner {
     }
 }
 
-/// What a step after the starts asks that this stage cannot do.
+/// Returns the reason why this runner cannot execute a step that follows the initial starts, or
+/// `None` if it can.
 fn refuses(step: &Step) -> Option<&'static str> {
     let act = match step {
-        Step::Settle(settle) if settle.quiet => return Some("the program does not tell who is quiet"),
+        Step::Settle(settle) if settle.quiet => return Some("the binary does not report which replicas are idle"),
         Step::Ask(_) | Step::Settle(_) | Step::Members(_) | Step::Roots(_) => return None,
         Step::Traffic(_) => return Some("the program counts no traffic between replicas"),
         Step::Act(act) => act,
@@ -181,10 +182,10 @@ fn refuses_start(step: &Step) -> Option<&'static str> {
 
 struct ProgramStage {
     program: Program,
-    /// Labels with the names of the replicas that they stand for.
+    /// Pairs of a scenario label and the name of the replica that it refers to.
     labels: Vec<(String, String)>,
     started: usize,
-    /// Where the program goes when the scenario has ended well.
+    /// The pool to which the process returns after a successful scenario, or `None` to stop it.
     idle: Option<Idle>,
 }
 
@@ -197,10 +198,10 @@ impl ProgramStage {
     fn status(&mut self, label: &str) -> Result<Status> {
         let request = Request { method: "GET".into(), path: "/v1/status".into(), ..Request::default() };
         let answer = self.request(label, &request, false)?;
-        serde_json::from_slice(&answer.body).context("the status is not as docs/reference/http-api.md has it")
+        serde_json::from_slice(&answer.body).context("the status does not match docs/reference/http-api.md")
     }
 
-    /// Deletes every key, so that the program can serve another scenario.
+    /// Deletes every key, so that the process can be reused for another scenario.
     fn clear(&mut self) -> Result<()> {
         let mut client = Client::new(self.program.url())?;
         loop {
@@ -226,7 +227,7 @@ impl Stage for ProgramStage {
         match act {
             Act::Start(_) => self.started += 1,
             Act::Advance(advance) => thread::sleep(Duration::from_millis(advance.ms)),
-            _ => bail!("this stage cannot do it: {act:?}"),
+            _ => bail!("this runner does not support the action: {act:?}"),
         }
         Ok(())
     }

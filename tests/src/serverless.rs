@@ -1,6 +1,8 @@
-//! The stage of platforms that run functions: each replica is a function in an environment of its own, and they share
-//! nothing but RabbitMQ. Between any two steps the platform may freeze an environment, or drop what runs in it; a step
-//! that freezes one keeps it from being woken.
+//! The scenario backend shared by the Lambda and Spin hosts.
+//!
+//! Each replica runs in a separate environment, and they share only RabbitMQ. The platform may
+//! freeze an environment or drop its instance between any two steps. An explicit freeze step also
+//! prevents the environment from being woken.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -16,74 +18,80 @@ use serde_json::Value;
 use crate::native::too_slow;
 use crate::told::{Told, told};
 
-/// How long things may take in all to settle, besides what a scenario gives them: functions are woken and frozen.
+/// Time added to a scenario's convergence timeout, since functions must be woken and frozen.
 const SETTLE: Duration = Duration::from_secs(60);
-/// For how long each is woken while things settle.
+/// How long each function is woken for, per round, while waiting for convergence.
 const WAKE_SECONDS: f64 = 1.0;
-/// For how long the others are woken when one is started.
+/// How long the existing functions are woken for when a new one starts.
 const OVERLAP_SECONDS: f64 = 2.0;
 
-/// An environment in which the platform runs a function, and a replica with it.
+/// A serverless execution environment that hosts a replica.
 pub trait Environment: Send + Sync {
-    /// Sends it a request, and waits for the answer.
+    /// Sends an HTTP request to the environment and waits for the response.
     fn ask(&self, request: &Request) -> Result<Answer>;
 
-    /// Has it be awake for a while, and waits until that is over. Tells at least `complete` and `root`.
+    /// Keeps the replica awake for `seconds`, then returns a status with at least `complete` and
+    /// `root`.
     fn wake(&self, seconds: f64) -> Result<Value>;
 
-    /// Has it be awake for a while, and waits for nothing.
+    /// Keeps the replica awake for `seconds`, without blocking the caller.
     fn begin_wake(&self, seconds: f64) -> Result<()>;
 
-    /// Waits until it has the whole database, as far as it can know.
+    /// Waits until the replica has finished bootstrapping.
     fn await_filled(&self) -> Result<()>;
 
-    /// Sees to it that it is frozen.
+    /// Ensures that the environment is frozen.
     fn freeze(&self) -> Result<()>;
 
-    /// Lets it be woken again.
+    /// Allows a frozen environment to be woken again.
     fn thaw(&self) -> Result<()>;
 
-    /// Whether the next request may be answered by another replica, since the platform runs several in it.
+    /// Returns whether the environment runs several replicas, so that consecutive requests may
+    /// reach different ones.
     fn has_many_replicas(&self) -> bool;
 
-    /// Reclaims it without notice.
+    /// Kills the environment without warning.
     fn kill(self: Box<Self>) -> Result<()>;
 }
 
-/// What starts environments of one cluster.
+/// Starts serverless environments that join the same cluster.
 pub trait Environments {
-    /// Starts one with these settings besides the usual ones.
+    /// Starts an environment with `settings` in addition to the defaults.
     fn start(&mut self, settings: &[Told]) -> Result<Box<dyn Environment>>;
 }
 
-/// Why no such stage can play a scenario.
+/// Returns the reason why serverless hosts cannot run `scenario`, or `None` if they can.
 pub fn refuses(scenario: &Scenario) -> Option<String> {
     if scenario.steps.iter().any(|line| line.text.contains("\"cluster\":")) {
-        return Some("this stage gives each scenario a cluster of its own".to_owned());
+        return Some("this runner chooses the cluster name itself".to_owned());
     }
     let refused = scenario.steps.iter().find_map(|line| refuses_step(&line.step, &scenario.config));
     refused.map(str::to_owned).or_else(|| too_slow(scenario))
 }
 
-/// Why such a stage cannot do this.
+/// Returns the reason why serverless hosts cannot execute `step`, or `None` if they can.
 fn refuses_step(step: &Step, usual: &Settings) -> Option<&'static str> {
     let act = match step {
         Step::Ask(_) => return None,
-        Step::Settle(settle) if settle.quiet => return Some("the host does not tell who is quiet, it freezes them"),
+        Step::Settle(settle) if settle.quiet => {
+            return Some("the host freezes idle replicas instead of reporting them");
+        }
         Step::Settle(_) | Step::Roots(_) => return None,
-        Step::Members(_) => return Some("who is awake is up to the platform, which freezes them by itself"),
-        Step::Traffic(_) => return Some("traffic between real replicas has no exact figures"),
+        Step::Members(_) => return Some("the platform decides which replicas are awake"),
+        Step::Traffic(_) => return Some("traffic between real replicas cannot be counted exactly"),
         Step::Act(act) => act,
     };
     match &**act {
         Act::Start(start) if start.clock_ms != 0 => Some("replicas share the real clock"),
-        Act::Start(start) if start.load.is_some() => Some("stored parts are handed in one by one only where stepped"),
-        Act::Start(start) if start.refused.is_some() => Some("the host refuses such settings before it starts"),
+        Act::Start(start) if start.load.is_some() => {
+            Some("loading individual checkpoint parts needs a virtual-time runner")
+        }
+        Act::Start(start) if start.refused.is_some() => Some("the host rejects these settings at startup"),
         Act::Start(start) if start.name.is_some() => Some("a function's replica makes its own name"),
-        Act::Start(start) if start.cluster.is_some() => Some("this stage has one cluster a scenario"),
+        Act::Start(start) if start.cluster.is_some() => Some("this runner supports one cluster per scenario"),
         Act::Start(start) if start.lease_ms.is_some() => Some("the platform says how long a function is awake"),
         Act::Start(start) if start.founder.is_some_and(|founder| !founder) => {
-            Some("nobody tells a function whether it is the first")
+            Some("a function cannot be configured as a non-founder")
         }
         Act::Start(start) => told(usual, &start.config).err(),
         Act::Thaw(thaw) if thaw.anew || thaw.load.is_some() => {
@@ -101,23 +109,23 @@ fn refuses_step(step: &Step, usual: &Settings) -> Option<&'static str> {
         | Act::Mangle(_)
         | Act::Unbind(_)
         | Act::Mark(_) => Some("nothing stands between these functions and the real broker"),
-        Act::Save(_) | Act::Spoil(_) => Some("stored parts are handled one by one only where stepped"),
+        Act::Save(_) | Act::Spoil(_) => Some("accessing individual checkpoint parts needs a virtual-time runner"),
         Act::Clock(_) => Some("replicas share the real clock"),
     }
 }
 
-/// A function that was started, and what became of it.
+/// A function that the scenario has started, and its current state.
 struct Player {
     label: String,
-    /// The name of the replica that answered last.
+    /// The name of the replica that handled the latest request.
     name: String,
-    /// None once it was killed.
+    /// The function's environment, or `None` once it was killed.
     function: Option<Box<dyn Environment>>,
-    /// It is not to be woken.
+    /// Whether the scenario has frozen the function, so that it must not be woken.
     is_frozen: bool,
 }
 
-/// Functions on a platform.
+/// Executes the steps of a scenario on serverless functions.
 pub struct FunctionStage {
     usual: Settings,
     environments: Box<dyn Environments>,
@@ -125,7 +133,7 @@ pub struct FunctionStage {
 }
 
 impl FunctionStage {
-    /// A stage for this scenario, on which nothing runs yet.
+    /// Creates a backend for `scenario`, with no function running yet.
     pub fn new(scenario: &Scenario, environments: Box<dyn Environments>) -> Self {
         Self { usual: scenario.config.clone(), environments, players: Vec::new() }
     }
@@ -133,7 +141,8 @@ impl FunctionStage {
     fn start(&mut self, start: &Start) -> Result<()> {
         let mut settings = told(&self.usual, &start.config).map_err(|reason| anyhow!(reason))?;
         settings.extend([("region", start.region.clone()), ("zone", start.zone.clone())]);
-        // Others are awake meanwhile, as a keeper has it: a newcomer that finds nobody takes itself for the first.
+        // Wake the other functions, as a keeper would. A new replica that finds no peer assumes
+        // that it is the first.
         for player in self.players.iter().filter(|player| !player.is_frozen) {
             if let Some(other) = &player.function {
                 other.begin_wake(OVERLAP_SECONDS)?;
@@ -153,7 +162,8 @@ impl FunctionStage {
         found.with_context(|| format!("no replica has been started as {label:?}"))
     }
 
-    /// Wakes all at the same time, so that they hear each other; what they answer.
+    /// Wakes all functions at the same time, so that they can exchange frames. Returns their
+    /// statuses.
     fn wake_all(&self) -> Result<Vec<Value>> {
         let awake =
             self.players.iter().filter(|player| !player.is_frozen).filter_map(|player| player.function.as_ref());
@@ -171,26 +181,26 @@ impl Stage for FunctionStage {
             Act::Advance(advance) => thread::sleep(Duration::from_millis(advance.ms)),
             Act::Freeze(freeze) => {
                 let player = self.player(&freeze.label)?;
-                player.function.as_ref().with_context(|| format!("{} does not live", freeze.label))?.freeze()?;
+                player.function.as_ref().with_context(|| format!("{} is not running", freeze.label))?.freeze()?;
                 player.is_frozen = true;
             }
             Act::Thaw(thaw) => {
                 let player = self.player(&thaw.label)?;
-                player.function.as_ref().with_context(|| format!("{} does not live", thaw.label))?.thaw()?;
+                player.function.as_ref().with_context(|| format!("{} is not running", thaw.label))?.thaw()?;
                 player.is_frozen = false;
             }
             Act::Kill(kill) => {
                 let function = self.player(&kill.label)?.function.take();
-                function.with_context(|| format!("{} does not live", kill.label))?.kill()?;
+                function.with_context(|| format!("{} is not running", kill.label))?.kill()?;
             }
-            _ => bail!("this stage cannot do it: {act:?}"),
+            _ => bail!("this runner does not support the action: {act:?}"),
         }
         Ok(())
     }
 
     fn request(&mut self, label: &str, request: &Request, _confirmed: bool) -> Result<Answer> {
         let player = self.player(label)?;
-        let function = player.function.as_ref().with_context(|| format!("{label} does not live"))?;
+        let function = player.function.as_ref().with_context(|| format!("{label} is not running"))?;
         let answer = function.ask(request)?;
         if let Some(name) = answer.header("dayfly-replica").filter(|_| function.has_many_replicas()) {
             player.name = name.to_owned();
@@ -201,7 +211,8 @@ impl Stage for FunctionStage {
     fn settle(&mut self, within_ms: u64, _quiet: bool) -> Result<Vec<Vec<String>>> {
         let until = Instant::now() + Duration::from_millis(within_ms) + SETTLE;
         loop {
-            // Each tells its root when it has taken in what waited for it, and what it sent before its last freeze is safe.
+            // Each function reports its state digest after it has drained its inbox. Frames that it
+            // sent before its last freeze have reached the broker.
             let answers = self.wake_all()?;
             if answers.iter().all(|answer| answer["complete"] == true && answer["root"] == answers[0]["root"]) {
                 return Ok(vec![self.awake()]);

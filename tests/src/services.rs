@@ -2,12 +2,12 @@
 
 use libtest_mimic::{Arguments, Completion, Trial};
 
-/// Whether the tests that need services are to run. xtask passes `--include-ignored`.
+/// Returns whether to run the tests that need external services. xtask passes `--include-ignored`.
 pub fn are_requested(arguments: &Arguments) -> bool {
     arguments.include_ignored
 }
 
-/// A test that reports what a skipped group of tests needs.
+/// Returns an ignored placeholder test that names the services a skipped group of tests needs.
 pub fn skipped(name: &str, needs: &str) -> Trial {
     let reason = format!("needs {needs}: cargo xtask test --all");
     Trial::ignorable_test(name, move || Ok(Completion::ignored_with(reason)))

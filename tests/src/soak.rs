@@ -1,31 +1,41 @@
-//! One cluster of native replicas, functions and applications for Spin over one RabbitMQ, under load and faults for as long
-//! as one likes, and an oracle that knows what became of every write.
+//! The soak test: one cluster of native, Lambda and Spin replicas on a real RabbitMQ, run under
+//! load and faults, with an oracle that tracks the outcome of every write.
 //!
-//! `settings.rs` says how large and how long; `fleet.rs` holds the replicas of the three hosts; `client.rs` draws operations and
-//! makes requests. `faults.rs` lists the kinds of faults, each a file in `faults/`, and draws them; `archive.rs` is a second
-//! cluster, which only folders bring back. The oracle is `lane.rs` (what one client writes one after the other), `crowd.rs`
-//! (what all write at once), `stock.rs` (what is always there), `shop.rs` (bounded counters), `triggers.rs` with `callee.rs`,
-//! `views.rs` and `write.rs` (how a write ended). `checkpoint.rs` waits until all agree, compares, and
-//! begins anew with other keys; `sample.rs` measures what must not grow; `diary.rs` keeps what happened in its order, and
-//! `report.rs` tells it; `run.rs` puts it together.
+//! - `run.rs` drives a run, which `settings.rs` configures. `fleet.rs` manages the replicas.
+//! - `client.rs` generates the load, and `write.rs` classifies the outcome of each write.
+//! - `faults.rs` schedules the faults in `faults/`. `recovery.rs` is a second cluster that can
+//!   recover only from its data directories.
+//! - Each workload has an oracle: `lane.rs` (sequential writes), `crowd.rs` (concurrent writes),
+//!   `canary.rs` (keys that always exist), `shop.rs` (bounded counters), `triggers.rs` with
+//!   `webhook.rs`, and `views.rs`.
+//! - `cases.rs` runs scripts that combine TTLs, retries and deletion. `timeline.rs` records the
+//!   faults that their oracle takes into account.
+//! - `checkpoint.rs` waits for convergence, verifies all data and deletes it. The keys written
+//!   between two checkpoints form a *generation*.
+//! - `sample.rs` looks for leaks, `event_log.rs` records events, and `report.rs` formats the
+//!   result.
 //!
-//! `cases.rs` runs scripts that combine TTLs, retries and deletion, and has their oracle.
-//! `timeline.rs` records the faults that this oracle takes into account.
+//! The seed determines the operations, their targets and the faults. The processes run in real
+//! time, so the same seed repeats the choices but not the exact interleaving.
 //!
-//! Everything that is drawn (operations, whom they go to, faults and their times) is drawn from the seed. Processes are real
-//! and so are their times, so a repeat draws the same and need not meet the same moment.
+//! # Checks
 //!
-//! # What is checked
+//! *During the run*, a read at another host with the `dayfly-after` token of a confirmed write must
+//! return that write or 503 `not_yet`. An operation that updates two map fields must be atomic in
+//! every read.
 //!
-//! *While it runs*: a read with `dayfly-after` of a confirmed write, at another host, shows it (or says 503 `not_yet`); what
-//! one operation puts into two fields of a map is in both or in neither, in every read.
+//! *At a checkpoint*, the load pauses, killed replicas are replaced and frozen ones are thawed.
+//! Then:
 //!
-//! *At checkpoints*, when nothing is asked any more, all that was killed is replaced and all that was frozen is thawed: all
-//! agree; what a client wrote one after the other, each write with `dayfly-after` of all before it, reads as a sequential
-//! program computes it; of what all wrote at once each confirmed write is there whole, each refused one is not, and one in
-//! doubt is there whole or not at all, which decides what counters, sets and registers must hold. No bounded counter is
-//! oversold, and what is not locked can be sold; each trigger that is due has written once or called; views equal what the
-//! keys say. Then all keys, views and triggers are deleted, and nothing may be left of them, then or later.
+//! - All replicas converge.
+//! - Sequential writes, each sent with the session token of all earlier ones, match a sequential
+//!   model.
+//! - A concurrent write is fully applied if it was confirmed, absent if it was rejected, and one or
+//!   the other if its outcome is unknown. This determines the counters, sets and registers.
+//! - No bounded counter is oversold, and all unlocked rights can be sold.
+//! - Each trigger that is due has written once or made its call, and views match their keys.
+//!
+//! Finally all keys, views and triggers are deleted, and must not reappear.
 
 pub mod archive;
 pub mod callee;

@@ -1,6 +1,9 @@
-//! Replicas on Fermyon Spin: each of a scenario is an application of its own, with its own key-value store, in a process of
-//! the platform. The instances in it come and go, and each is another replica; while things settle one is kept awake by a
-//! linger request. A freeze is a SIGSTOP of the process, a kill a SIGKILL, and what was stored is not used again.
+//! Runs conformance scenarios on the Spin host.
+//!
+//! Each replica of a scenario is a separate application, with a separate process and key-value
+//! store. Spin starts and drops instances on demand, and each instance is a new replica. A linger
+//! request keeps one awake while waiting for convergence. A freeze is a SIGSTOP. A kill is a
+//! SIGKILL, after which the store is discarded.
 
 use anyhow::Result;
 use dayfly_conformance::act::Act;
@@ -15,7 +18,7 @@ use crate::node::fresh_cluster;
 use crate::serverless::{self, Environment, Environments, FunctionStage};
 use crate::told::Told;
 
-/// Plays scenarios on applications.
+/// Runs scenarios on Spin applications.
 #[derive(Clone, Copy, Debug)]
 pub struct SpinRunner(pub Platform);
 
@@ -36,10 +39,10 @@ impl Runner for SpinRunner {
             return Some(absence);
         }
         if scenario.steps.iter().any(|line| line.text.contains("/dropped/")) {
-            return Some("the instance that tells its counts need not be the one that counted".to_owned());
+            return Some("counters may be read from a different instance than the one that counted".to_owned());
         }
         if scenario.steps.iter().any(|line| matches!(&line.step, Step::Act(act) if is_announced_freeze(act))) {
-            return Some("Spin freezes nothing: a process that is stopped by a signal announces nothing".to_owned());
+            return Some("Spin has no announced freeze, and SIGSTOP gives no warning".to_owned());
         }
         serverless::refuses(scenario)
     }
@@ -58,7 +61,7 @@ fn is_announced_freeze(act: &Act) -> bool {
     matches!(act, Act::Freeze(freeze) if !freeze.abruptly)
 }
 
-/// Starts applications of one cluster.
+/// Starts Spin applications that join the same cluster.
 struct Applications {
     platform: Platform,
     cluster: String,
@@ -75,10 +78,10 @@ impl Environments for Applications {
     }
 }
 
-/// An application with its key-value store.
+/// A running Spin application and the directory of its key-value store.
 struct Deployed {
     application: Application,
-    /// Goes after it.
+    /// Declared last, so that the directory is deleted after the application has stopped.
     _state: StateFolder,
 }
 

@@ -1,74 +1,75 @@
-//! What `/v1/status` tells, as far as a runner needs it to see whether a cluster has settled.
+//! The fields of `/v1/status` that tests use, mainly to detect that a cluster has converged.
 
 use serde::Deserialize;
 
-/// A replica's status.
+/// A replica's response to `GET /v1/status`.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Status {
-    /// Its name.
+    /// The replica's name.
     pub name: String,
-    /// The digest of its state.
+    /// The replica's state digest.
     pub root: String,
-    /// Whether it has the whole database, as far as it can know.
+    /// Whether the replica has finished bootstrapping.
     pub complete: bool,
-    /// Writes that the broker has not confirmed.
+    /// The number of writes that the broker has not confirmed.
     pub unsettled: u64,
-    /// Its repairs.
+    /// The progress of anti-entropy repair.
     pub repair: Repair,
-    /// How many live entries it has.
+    /// The number of live entries in the replica's store.
     pub entries: u64,
-    /// Which of its lives.
+    /// The replica's incarnation, which increases with each restart.
     pub incarnation: u64,
-    /// What it did as combiner.
+    /// The replica's activity as combiner.
     pub combining: Combining,
-    /// What it knows of the log.
+    /// The replica's view of the broker log.
     pub log: Log,
-    /// Earlier versions do not tell it.
+    /// Statistics on folding. Older versions omit this field.
     #[serde(default)]
     pub folding: Folding,
 }
 
-/// What a replica knows of folding.
+/// Statistics on folding, the garbage collection of dead writers.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct Folding {
-    /// How many of its entries are of folding and of tokens.
+    /// The number of internal entries that hold folding and token metadata.
     pub entries: u64,
 }
 
-/// What a replica did as combiner.
+/// Statistics on a replica's work as combiner.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Combining {
-    /// Shares that it took in.
+    /// The number of shares (deltas sent to the combiner) that the replica has merged.
     pub shares: u64,
 }
 
-/// What a replica knows of the log.
+/// A replica's view of the broker log.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Log {
-    /// When the latest snapshot began that it has heard of; 0: none.
+    /// The start time of the latest snapshot that the replica knows of, or 0 if there is none.
     pub snapshot: u64,
-    /// Whether the log may lack what it has. Earlier versions do not tell.
+    /// Whether the log may lack data that the replica holds. Older versions omit this field.
     #[serde(default)]
     pub checking: bool,
-    /// Snapshots that it wrote.
+    /// The number of snapshots that the replica has written.
     pub written: u64,
 }
 
-/// A replica's repairs.
+/// The progress of a replica's anti-entropy repair.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Repair {
-    /// Under way.
+    /// The number of repair sessions in progress.
     pub sessions: u64,
-    /// Still to be asked for.
+    /// The number of ranges that have not been requested yet.
     pub pending_ranges: u64,
-    /// Bytes that answers brought.
+    /// The total size of the repair responses received, in bytes.
     pub received_bytes: u64,
-    /// How many entries those have who fill it.
+    /// The number of entries held by the peers from which the replica bootstraps.
     pub expected_entries: u64,
 }
 
 impl Status {
-    /// Whether it has nothing under way.
+    /// Returns whether the replica has bootstrapped and has no unconfirmed writes or pending
+    /// repairs.
     pub fn is_done(&self) -> bool {
         self.complete && self.unsettled == 0 && self.repair.sessions == 0 && self.repair.pending_ranges == 0
     }

@@ -1,4 +1,5 @@
-//! The stage in virtual time, for any kind of instance that can be stepped: it plays every scenario.
+//! Runs scenarios in virtual time, on the native core or the Wasm component. This backend supports
+//! every scenario step.
 
 use std::collections::BTreeMap;
 
@@ -19,19 +20,19 @@ use crate::life::{CoreMaker, Maker};
 use crate::status::Status;
 use crate::world::World;
 
-/// How large an inbox is where the scenario does not say.
+/// The default inbox capacity in bytes.
 const INBOX_BYTES: usize = 16 << 20;
 
-/// How long a host waits for the outcome of a suspended replica's frames.
+/// How long the host waits for the publish outcomes of a suspended replica's last frames.
 const LAST_WORDS_MS: u64 = 1_000;
 
-/// How long a host waits for a confirmation before it answers.
+/// How long the host waits for the broker to confirm a write before it responds with an error.
 const CONFIRM_MS: u64 = 10_000;
 
-/// The usual cluster.
+/// The default cluster name.
 pub const CLUSTER: &str = "conformance";
 
-/// Plays scenarios in virtual time.
+/// Runs scenarios in virtual time, on instances that `M` creates.
 pub struct SteppedRunner<M> {
     name: &'static str,
     maker: fn() -> Result<M>,
@@ -39,15 +40,16 @@ pub struct SteppedRunner<M> {
 }
 
 impl SteppedRunner<CoreMaker> {
-    /// The oracle: the core alone. It is fast, so it plays each scenario with many seeds.
+    /// Returns the reference runner, which tests the native core. It is fast, so it runs each
+    /// scenario with many seeds.
     pub fn core() -> Self {
         Self::new("core", || Ok(CoreMaker), 20)
     }
 }
 
 impl<M: Maker + 'static> SteppedRunner<M> {
-    /// A runner for instances of this kind, that plays a scenario with so many seeds unless that says otherwise, or
-    /// `DAYFLY_TEST_SEEDS` does.
+    /// Creates a runner that runs each scenario with `seeds` seeds. A scenario or
+    /// `DAYFLY_TEST_SEEDS` can override that number.
     pub fn new(name: &'static str, maker: fn() -> Result<M>, seeds: u64) -> Self {
         let told = std::env::var("DAYFLY_TEST_SEEDS").ok().and_then(|text| text.parse().ok());
         Self { name, maker, seeds: told.unwrap_or(seeds) }
@@ -96,7 +98,7 @@ impl SteppedStage {
     fn find(&self, label: &str, phase: Phase) -> Result<ActorId> {
         let id = self.world.find(label)?;
         let found = self.world.actors[id.0].phase;
-        ensure!(found == phase, "{label} is {found:?}; the scenario takes it for {phase:?}");
+        ensure!(found == phase, "{label} is {found:?}; the scenario expects {phase:?}");
         Ok(id)
     }
 
@@ -134,7 +136,8 @@ impl SteppedStage {
         self.world.open(id, start.lease_ms).map(|_| ())
     }
 
-    /// Loads every part of a store, in any order: chunks join.
+    /// Loads every part of a checkpoint in random order, which must not affect the result. Expects
+    /// exactly `errors` parts to be rejected.
     fn load(&mut self, id: ActorId, store: &str, errors: usize) -> Result<()> {
         let store = self.stores.get(store).with_context(|| format!("nothing was saved as {store:?}"))?;
         let mut parts: Vec<Vec<u8>> = store.parts.values().cloned().collect();
@@ -154,14 +157,15 @@ impl SteppedStage {
         let id = self.find(&thaw.label, Phase::Frozen)?;
         let lease_ms = thaw.lease_ms.or(self.world.actors[id.0].lease_ms);
         let effects = self.world.open(id, lease_ms)?;
-        ensure!(effects.started_anew == thaw.anew, "started-anew is {}", effects.started_anew);
+        ensure!(effects.started_anew == thaw.anew, "unexpected restart flag: {}", effects.started_anew);
         if let (true, Some(store)) = (effects.started_anew, &thaw.load) {
             self.load(id, store, 0)?;
         }
         self.world.fail_outstanding(id)
     }
 
-    /// Ends an awake period: its last frames get their verdicts, if the broker gives any.
+    /// Ends an actor's awake period, after waiting briefly for the publish outcomes of its last
+    /// frames.
     fn end(&mut self, id: ActorId, phase: Phase) -> Result<()> {
         self.world.shut(id, Phase::Suspending);
         let until = self.world.now.plus_ms(LAST_WORDS_MS);
@@ -182,13 +186,13 @@ impl SteppedStage {
         for part in saved.parts {
             let proper = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
             let fits = (1..=64).contains(&part.key.len()) && part.key.bytes().all(proper);
-            ensure!(fits, "{:?} is no key of a part", part.key);
+            ensure!(fits, "{:?} is not a valid part key", part.key);
             store.parts.insert(part.key, part.chunk);
         }
         Ok(())
     }
 
-    /// What a replica has published, by this route or any, newest first.
+    /// Returns the frames that a replica has published, newest first, optionally filtered by route.
     fn published(&self, label: &str, route: Option<RouteKind>) -> Result<Vec<Vec<u8>>> {
         let id = self.world.find(label)?;
         let frames = self.world.actors[id.0].published.iter().rev();
@@ -238,7 +242,8 @@ impl SteppedStage {
         Ok(())
     }
 
-    /// Asks as a host does: again and again while a decrement waits for its lease (`wit/leases.wit`).
+    /// Sends a request, and repeats it while a decrement waits for its counter lease, as hosts do
+    /// (`wit/leases.wit`).
     fn hold(&mut self, id: ActorId, request: &Request) -> Result<Response> {
         let until = self.world.now.plus_ms(CONFIRM_MS);
         let mut response = self.world.invoke(id, &to_core(request))?;
@@ -251,7 +256,8 @@ impl SteppedStage {
         Ok(response)
     }
 
-    /// What becomes of the frame that an answer waits for. No word for [`CONFIRM_MS`] is as good as a failure.
+    /// Waits for the publish outcome of `frame`. No outcome within [`CONFIRM_MS`] counts as a
+    /// failure.
     fn verdict(&mut self, id: ActorId, frame: FrameId) -> Result<Verdict> {
         let until = self.world.now.plus_ms(CONFIRM_MS);
         loop {
@@ -268,10 +274,10 @@ impl SteppedStage {
         let id = self.find(label, Phase::Awake)?;
         let request = Request { method: "GET".into(), path: "/v1/status".into(), ..Request::default() };
         let response = self.world.invoke(id, &to_core(&request))?;
-        serde_json::from_slice(&response.body).context("the status is not as docs/reference/http-api.md has it")
+        serde_json::from_slice(&response.body).context("the status does not match docs/reference/http-api.md")
     }
 
-    /// Groups of replicas that are of one cluster, awake, and hear each other.
+    /// Returns the groups of awake replicas that are in the same cluster and can reach each other.
     fn groups(&self) -> Vec<Vec<String>> {
         let mut clusters: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for actor in self.world.actors.iter().filter(|actor| actor.phase == Phase::Awake) {
@@ -416,7 +422,8 @@ impl Stage for SteppedStage {
     }
 }
 
-/// The configuration of a start, with what the scenario says for all of its replicas; and the bound of its inbox.
+/// Builds a replica's configuration from its start step and the scenario's defaults. Also returns
+/// its inbox capacity in bytes.
 pub fn configure(start: &Start, usual: &Settings, cluster: &str, founder: bool) -> Result<(Config, usize)> {
     let own = &start.config;
     let mut config = Config::usual(cluster);
@@ -437,7 +444,7 @@ pub fn configure(start: &Start, usual: &Settings, cluster: &str, founder: bool) 
     }
     take!(host, component_hash, frame_bytes, retention_ms, skew_ms, burst_ms, repair_bytes, store_bytes);
     take!(combine_above, combine_ms, log_bytes);
-    // A founder stays one unless its own start says otherwise.
+    // A founder skips bootstrapping, unless its start step sets `bootstrap_ms` explicitly.
     if let Some(value) = own.bootstrap_ms.or(usual.bootstrap_ms.filter(|_| !founder)) {
         config.bootstrap_ms = value;
     }
@@ -445,7 +452,8 @@ pub fn configure(start: &Start, usual: &Settings, cluster: &str, founder: bool) 
     Ok((config, inbox_bytes))
 }
 
-/// What a host answers to a write that the broker did not confirm (`wit/api.wit`, `response.after`).
+/// Builds a host's response to a write that the broker did not confirm (`response.after` in
+/// `wit/api.wit`).
 fn unconfirmed(name: &str) -> Answer {
     let message = "the write is applied here and will be sent again; its frame was not confirmed";
     let body = serde_json::json!({ "error": { "code": "unconfirmed", "message": message } });
@@ -454,7 +462,7 @@ fn unconfirmed(name: &str) -> Answer {
     Answer { status: 503, headers, body: body.to_string().into_bytes() }
 }
 
-/// A scenario's request in the core's words.
+/// Converts a scenario request to the core's type.
 pub fn to_core(request: &Request) -> dayfly_core::http::Request {
     dayfly_core::http::Request {
         method: request.method.clone(),
@@ -465,7 +473,7 @@ pub fn to_core(request: &Request) -> dayfly_core::http::Request {
     }
 }
 
-/// The other way round.
+/// Converts a core request to the scenario type.
 pub fn from_core(request: &dayfly_core::http::Request) -> Request {
     Request {
         method: request.method.clone(),
@@ -476,7 +484,8 @@ pub fn from_core(request: &dayfly_core::http::Request) -> Request {
     }
 }
 
-/// The bodies that a step hands over, where `published` is what the replica that it names has published, newest first.
+/// Returns the frame bodies that an inject step delivers. `published` holds the frames of the
+/// step's source replica, newest first.
 pub fn bodies(inject: &Inject, published: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>> {
     let mut bodies = match &inject.bytes {
         Some(bytes) => vec![bytes.bytes(&Variables::new())?],
@@ -488,7 +497,7 @@ pub fn bodies(inject: &Inject, published: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>> 
     if !inject.all {
         bodies = bodies.into_iter().skip(inject.skip).take(1).collect();
     }
-    ensure!(!bodies.is_empty(), "so many frames have not been published");
+    ensure!(!bodies.is_empty(), "not enough frames have been published");
     for body in &mut bodies {
         if let Some(cut) = inject.cut {
             ensure!(cut < body.len(), "the frame has only {} bytes", body.len());
@@ -503,7 +512,7 @@ pub fn bodies(inject: &Inject, published: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>> 
     Ok(bodies)
 }
 
-/// Every truncation and every single-bit change of a frame.
+/// Returns every truncation and every single-bit corruption of a frame.
 pub fn mangled(body: &[u8]) -> Vec<Vec<u8>> {
     let cuts = (0..body.len()).map(|cut| body[..cut].to_vec());
     let flips = (0..body.len() * 8).map(|bit| {

@@ -1,14 +1,15 @@
-//! The settings of a scenario as hosts are told them: by names and units that all have in common.
+//! Converts a scenario's settings to the names and units that all hosts accept.
 
 use dayfly_conformance::act::Settings;
 
-/// A setting's name, as that of the flag of `dayfly node`, and its value.
+/// A host setting: the name of its `dayfly node` flag, and its value.
 pub type Told = (&'static str, String);
 
-/// What a replica of these own settings is told, where the others of the scenario are usual.
+/// Returns the host settings for a replica. Values in `overrides` take precedence over `defaults`.
 ///
 /// # Errors
-/// Hosts have no such setting, or not so finely.
+/// Fails if hosts do not expose a setting, or if a value is not a whole multiple of the host's
+/// unit.
 pub fn told(usual: &Settings, own: &Settings) -> Result<Vec<Told>, &'static str> {
     const KIB: u64 = 1 << 10;
     const MIB: u64 = 1 << 20;

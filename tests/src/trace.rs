@@ -1,18 +1,18 @@
-//! What happened, on stderr, for whoever looks for the cause of a failure: `DAYFLY_TEST_TRACE=1`, with the name of one
-//! test and, best, one seed.
+//! Prints the frames of a virtual-time scenario to stderr, for debugging. Enable it with
+//! `DAYFLY_TEST_TRACE=1`, ideally for a single test and seed.
 
 use std::fmt::Write as _;
 use std::sync::OnceLock;
 
 use dayfly_core::frame::{Body, Combined, Frame, Want};
 
-/// Whether a trace was asked for.
+/// Returns whether tracing is enabled.
 pub fn is_on() -> bool {
     static ON: OnceLock<bool> = OnceLock::new();
     *ON.get_or_init(|| std::env::var_os("DAYFLY_TEST_TRACE").is_some())
 }
 
-/// A frame in one line.
+/// Returns a one-line summary of an encoded frame.
 pub fn outline(body: &[u8], cluster: &str) -> String {
     let frame = match Frame::decode(body, cluster) {
         Ok(frame) => frame,
@@ -20,19 +20,21 @@ pub fn outline(body: &[u8], cluster: &str) -> String {
     };
     let mut line = format!("{:?} ", frame.root).chars().take(40).collect::<String>();
     let _ = match frame.body {
-        Body::Beat => write!(line, "beat"),
+        Body::Beat => write!(line, "heartbeat"),
         Body::Wake => write!(line, "wake"),
         Body::Delta(chunk) => write!(line, "delta of {} parts", chunk.parts.len()),
         Body::Ask(ask) => match ask.want {
-            Want::All { ranges, .. } => write!(line, "ask {:x} for all of {} ranges", ask.session, ranges.len()),
-            Want::Sketched { .. } => write!(line, "ask {:x} with a sketch", ask.session),
-            Want::Described { .. } => write!(line, "ask {:x} with a description", ask.session),
-            Want::Missed(_) => write!(line, "ask {:x} for what it missed", ask.session),
-            Want::Near { .. } => write!(line, "ask {:x} with a brief sketch", ask.session),
+            Want::All { ranges, .. } => {
+                write!(line, "repair request {:x} for all of {} ranges", ask.session, ranges.len())
+            }
+            Want::Sketched { .. } => write!(line, "repair request {:x} with a sketch", ask.session),
+            Want::Described { .. } => write!(line, "repair request {:x} with a description", ask.session),
+            Want::Missed(_) => write!(line, "repair request {:x} for what it missed", ask.session),
+            Want::Near { .. } => write!(line, "repair request {:x} with a fast-path sketch", ask.session),
         },
         Body::Answer(answer) => write!(
             line,
-            "answer {:x}: {} parts, last {}, undecoded {}, outline {}",
+            "repair response {:x}: {} parts, last {}, undecoded {}, outline {}",
             answer.session,
             answer.chunk.parts.len(),
             answer.last,
@@ -50,7 +52,7 @@ pub fn outline(body: &[u8], cluster: &str) -> String {
         Body::Probe(_) => write!(line, "probe"),
         Body::Handover(_) => write!(line, "handover"),
         Body::SnapshotDue => write!(line, "snapshot due"),
-        Body::Near(near) => write!(line, "brief answer to {:x}", near.session),
+        Body::Near(near) => write!(line, "fast-path repair response to {:x}", near.session),
         Body::Link(link) => {
             write!(line, "link {}, {:?}, {} parts", link.number, link.claim, link.chunk.parts.len())
         }

@@ -1,5 +1,5 @@
-//! Functions under `cargo lambda watch`, an emulator of Lambda's APIs that shares no code with the simulator of
-//! [`crate::function`], and freezes nothing.
+//! Runs the Lambda function under `cargo lambda watch`. That emulator shares no code with the
+//! simulator in [`crate::function`], and never freezes a function.
 
 use std::env;
 use std::fs;
@@ -25,14 +25,16 @@ use dayfly_test_support::port::free_port;
 
 const POLL: Duration = Duration::from_millis(20);
 
-/// What the test command tells (xtask/src/lambda.rs): the folder of the unpacked zip, and the program cargo-lambda.
+/// The environment variables with the paths of the unpacked Lambda package and of `cargo-lambda`.
+/// Set by xtask/src/lambda.rs.
 const FOLDER_VARIABLE: &str = "DAYFLY_TEST_LAMBDA";
 const EMULATOR_VARIABLE: &str = "DAYFLY_TEST_CARGO_LAMBDA";
 
-/// How many functions the emulator knows. Each has one environment: it hands a function's events out one at a time.
+/// The number of functions registered with the emulator. Each has one environment, because the
+/// emulator delivers a function's events one at a time.
 const FUNCTIONS: usize = 24;
 
-/// The name of a function.
+/// Returns the name of the function with index `number`.
 pub fn function(number: usize) -> String {
     format!("f{number}")
 }
@@ -42,32 +44,32 @@ fn told(variable: &str) -> Result<PathBuf> {
     Ok(value.with_context(|| format!("{variable} is not set: run the tests by `cargo xtask test --all`"))?.into())
 }
 
-/// A process that is killed when it is dropped.
+/// A child process that is killed on drop.
 pub struct Killed(Child);
 
 impl Drop for Killed {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // Ignore errors, since the process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// The emulator, with a port of its own.
+/// A running `cargo lambda watch` process on a dedicated port.
 pub struct Emulator {
     _process: Killed,
-    /// The package that it looks at.
+    /// The directory of the dummy Cargo package that the emulator watches.
     folder: PathBuf,
     port: u16,
-    /// The cluster of its functions.
+    /// The cluster that the functions join.
     pub cluster: String,
 }
 
 impl Emulator {
-    /// Starts its APIs, and no function.
+    /// Starts the emulator's Lambda APIs, without starting any function.
     pub fn start(cluster: &str) -> Result<Self> {
         let own = env::current_exe()?;
-        let folder = own.parent().context("a test is in a folder")?.join("watch").join(cluster);
+        let folder = own.parent().context("the test binary has no parent directory")?.join("watch").join(cluster);
         write_project(&folder)?;
         let port = free_port()?;
         let mut command = Command::new(told(EMULATOR_VARIABLE)?);
@@ -86,8 +88,8 @@ impl Emulator {
         Ok(Self { _process: process, folder, port, cluster: cluster.to_owned() })
     }
 
-    /// Starts an environment of a function, as the platform does: the program of the zip, with the platform's variables
-    /// and the function's own.
+    /// Starts the packaged `bootstrap` binary as an environment of `function`, with Lambda's
+    /// environment variables plus `variables`.
     pub fn environment(&self, function: &str, variables: &[(&str, &str)]) -> Result<Killed> {
         let bootstrap = told(FOLDER_VARIABLE)?.join("bootstrap");
         let mut command = Command::new(&bootstrap);
@@ -101,28 +103,30 @@ impl Emulator {
             .env("AWS_REGION", "eu-north-1")
             .env("DAYFLY_BROKER", broker_url()?)
             .env("DAYFLY_CLUSTER", &self.cluster)
-            // It tells the extension deadlines that are over, of which the function warns.
+            // The emulator sends the extension deadlines that have already passed. Hide the
+            // resulting warnings.
             .env("DAYFLY_LOG_LEVEL", "error")
             .envs(variables.iter().copied());
         let process = command.stdin(Stdio::null()).spawn();
         Ok(Killed(process.with_context(|| format!("cannot run {}", bootstrap.display()))?))
     }
 
-    /// Asks a function by its URL.
+    /// Sends an HTTP request to a function's URL.
     pub fn ask_url(&self, function: &str, method: &str, path: &str, body: &str) -> Result<Answer> {
         let mut client = Client::new(&format!("http://127.0.0.1:{}/lambda-url/{function}", self.port))?;
         let headers = [("content-type".to_owned(), b"application/json".to_vec())];
         client.send(method, path, &headers, body.as_bytes())
     }
 
-    /// Hands a function an event by the Invoke API.
+    /// Sends an event to a function through the Invoke API.
     pub fn invoke(&self, function: &str, event: &Value) -> Result<Answer> {
         let mut client = Client::new(&format!("http://127.0.0.1:{}", self.port))?;
         let path = format!("/2015-03-31/functions/{function}/invocations");
         client.send("POST", &path, &[], event.to_string().as_bytes())
     }
 
-    /// Wakes a function until its replica has the whole database; gives what the last wake answered.
+    /// Wakes a function repeatedly until its replica has bootstrapped. Returns the last wake
+    /// response.
     pub fn wake(&self, function: &str) -> Result<Value> {
         let until = Instant::now() + TIMEOUT;
         loop {
@@ -138,13 +142,13 @@ impl Emulator {
 
 impl Drop for Emulator {
     fn drop(&mut self) {
-        // What stays behind disturbs nobody: each cluster has a name of its own.
+        // A failed cleanup is harmless, since each cluster uses a different directory.
         let _ = fs::remove_dir_all(&self.folder);
     }
 }
 
-/// A package with a binary for each function. It is never built: the emulator answers only for functions that it finds in
-/// a package.
+/// Writes a dummy Cargo package with one binary per function. It is never built, but the emulator
+/// only serves functions that it finds in a package.
 fn write_project(folder: &Path) -> Result<()> {
     fs::create_dir_all(folder)?;
     let package = "[package]\nname = \"functions\"\nversion = \"0.0.0\"\nedition = \"2024\"\n\n[workspace]\n";
@@ -155,20 +159,20 @@ fn write_project(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// What an invocation answered, as JSON.
+/// Parses the body of an invocation response as JSON. Fails unless the status is 200.
 pub fn json_of(answer: &Answer) -> Result<Value> {
     ensure!(answer.status == 200, "{} {}", answer.status, String::from_utf8_lossy(&answer.body));
     Ok(serde_json::from_slice(&answer.body)?)
 }
 
-/// The functions of one cluster under an emulator of their own.
+/// Starts the functions of one cluster under a dedicated `cargo lambda watch` process.
 pub struct Watched {
     emulator: Arc<Emulator>,
     started: usize,
 }
 
 impl Watched {
-    /// Starts the emulator.
+    /// Starts the emulator for `cluster`.
     pub fn start(cluster: &str) -> Result<Self> {
         Ok(Self { emulator: Arc::new(Emulator::start(cluster)?), started: 0 })
     }
@@ -186,7 +190,7 @@ impl Environments for Watched {
     }
 }
 
-/// One of them.
+/// A function running under `cargo lambda watch`.
 struct WatchedFunction {
     emulator: Arc<Emulator>,
     function: String,
@@ -210,17 +214,17 @@ impl Environment for WatchedFunction {
 
     fn begin_wake(&self, seconds: f64) -> Result<()> {
         let (emulator, function) = (Arc::clone(&self.emulator), self.function.clone());
-        // The Invoke API answers when the function does; who begins does not wait for that.
+        // The Invoke API blocks until the function responds, so call it on another thread.
         thread::spawn(move || emulator.invoke(&function, &wake_event(seconds)));
         Ok(())
     }
 
-    /// Requests wait for it.
+    /// Returns immediately, since requests block until the replica has bootstrapped.
     fn await_filled(&self) -> Result<()> {
         Ok(())
     }
 
-    /// It freezes nothing.
+    /// Does nothing, since this emulator cannot freeze functions.
     fn freeze(&self) -> Result<()> {
         Ok(())
     }

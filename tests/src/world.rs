@@ -1,5 +1,6 @@
-//! A cluster in virtual time: actors (replicas), the broker between them, and what is under way. Time jumps from one
-//! event to the next. It is the host of its replicas, and holds each call's effects against the contract of wit/.
+//! Simulates a cluster in virtual time: its replicas (actors), the broker and the messages in
+//! flight. Time jumps from one event to the next. The simulation acts as the replicas' host, and
+//! checks the effects of each call against the contract in wit/.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,10 +17,10 @@ use crate::chance::Chance;
 use crate::life::Life;
 use crate::trace;
 
-/// The true time at the begin of every scenario: 2026-01-01 00:00 UTC.
+/// The virtual time at the start of every scenario: 2026-01-01 00:00 UTC.
 const BEGIN: Timestamp = Timestamp(1_767_225_600_000);
 
-/// At most so many frames go into one `receive`.
+/// The maximum number of frames in one `receive` call.
 const BATCH_MAX: usize = 256;
 
 enum Event {
@@ -27,30 +28,31 @@ enum Event {
     Receipt(ActorId, Receipt),
 }
 
-/// A cluster, or several that share a broker, in virtual time.
+/// One or more simulated clusters that share a broker and a virtual clock.
 pub struct World {
-    /// The true time.
+    /// The true virtual time, from which a replica's clock may be offset.
     pub now: Timestamp,
-    /// The broker.
+    /// The broker that carries all frames.
     pub broker: Broker,
-    /// All lives, dead ones included, in the order of their start.
+    /// All replica incarnations in start order, including dead ones.
     pub actors: Vec<Actor>,
-    /// Chance of the network, and of the order in which what has no order is done.
+    /// The RNG for network latencies, and for choices whose order is unspecified.
     pub chance: Chance,
-    /// Whether deliveries take random times.
+    /// Whether delivery latencies are random.
     jitter: bool,
     events: BTreeMap<(Timestamp, u64), Event>,
     waiting: Vec<Message>,
     events_made: u64,
     turns: usize,
-    /// Frames and bytes delivered by label since the last mark.
+    /// The number of frames and bytes delivered since the last mark step, by receiver label.
     pub delivered: BTreeMap<String, (u64, u64)>,
-    /// Frames delivered ever, by receiver and sender.
+    /// The total number of frames delivered, by receiver label and sender label.
     pub delivered_ever: BTreeMap<(String, String), u64>,
 }
 
 impl World {
-    /// A world without replicas. Seed 0 delivers everything after one millisecond; others after random times.
+    /// Creates a simulation with no replicas. With seed 0, every delivery takes one millisecond.
+    /// Other seeds use random latencies.
     pub fn new(seed: u64) -> Self {
         Self {
             now: BEGIN,
@@ -67,12 +69,13 @@ impl World {
         }
     }
 
-    /// The time by a clock that is ahead of the true time by so much.
+    /// Returns the reading of a clock that is `ahead_ms` ahead of the true time.
     pub fn clock(&self, ahead_ms: i64) -> Timestamp {
         Timestamp(self.now.0.saturating_add_signed(ahead_ms))
     }
 
-    /// Takes a started instance in; it is frozen until it wakes. Its inbox is declared before its frames are published.
+    /// Adds a started instance as a frozen actor. Its inbox is declared here, before any of its
+    /// frames are published.
     pub fn enter(&mut self, label: &str, life: Box<dyn Life>, config: Config, inbox_bytes: usize) -> ActorId {
         let name = life.name();
         self.broker.declare(&config.cluster, &name, inbox_bytes, config.retention_ms);
@@ -80,14 +83,14 @@ impl World {
         ActorId(self.actors.len() - 1)
     }
 
-    /// The latest life under a label.
+    /// Returns the most recently started actor with this label.
     pub fn find(&self, label: &str) -> Result<ActorId> {
         let at = self.actors.iter().rposition(|actor| actor.label == label);
         at.map(ActorId).with_context(|| format!("no replica has been started as {label:?}"))
     }
 
-    /// Makes one call of an instance, and does what it asks for. The time is that of the replica's own clock. Gives the
-    /// effects as they were, for those who look at more than the frames.
+    /// Calls an instance with the time of its clock, and applies the effects. Also returns the
+    /// effects, for callers that inspect them.
     pub fn call(
         &mut self,
         id: ActorId,
@@ -99,13 +102,14 @@ impl World {
         Ok(effects)
     }
 
-    /// Makes a request of an instance.
+    /// Passes an HTTP request to an instance and applies the effects.
     pub fn invoke(&mut self, id: ActorId, request: &Request) -> Result<Response> {
         let now = self.clock(self.actors[id.0].clock_ms);
         let actor = &mut self.actors[id.0];
         let response = actor.life.invoke(now, request)?;
         if let Some(after) = response.after {
-            // One that was returned before holds what this write found there.
+            // The response may wait for a frame that was emitted earlier, if the write depends on
+            // its contents.
             if !actor.ids.contains(&after) {
                 actor.awaited.insert(after);
             }
@@ -114,13 +118,14 @@ impl World {
         Ok(response)
     }
 
-    /// Uses the instance without letting time or effects matter (`save`, `load` before `wake`).
+    /// Calls an instance without applying any effects, as needed for `save` and for `load` before
+    /// `wake`.
     pub fn with_life<T>(&mut self, id: ActorId, call: impl FnOnce(&mut dyn Life, Timestamp) -> T) -> T {
         let now = self.clock(self.actors[id.0].clock_ms);
         call(&mut *self.actors[id.0].life, now)
     }
 
-    /// Does what a call asked for, and checks what wit/ promises of it.
+    /// Applies the effects of a call, and checks them against the guarantees in wit/.
     pub fn absorb(&mut self, id: ActorId, effects: &Effects) -> Result<()> {
         for frame in &effects.frames {
             let actor = &mut self.actors[id.0];
@@ -171,7 +176,7 @@ impl World {
         Ok(())
     }
 
-    /// Lets an actor be awake from now on: it receives, ticks and serves.
+    /// Starts or renews an actor's awake period, during which it receives frames and ticks.
     pub fn open(&mut self, id: ActorId, lease_ms: Option<u64>) -> Result<Effects> {
         let now = self.now;
         let actor = &mut self.actors[id.0];
@@ -181,12 +186,12 @@ impl World {
         self.broker.expire(now);
         let actor = &self.actors[id.0];
         self.broker.declare(&actor.config.cluster, &actor.name, actor.inbox_bytes, actor.config.retention_ms);
-        // What waited for a combiner has one.
+        // Redeliver the messages that had no consumer, since this actor can act as combiner.
         self.wake_waiting();
         self.call(id, |life, now| life.wake(now, now.plus_ms(lease_ms.unwrap_or(LEASE_MS))))
     }
 
-    /// Ends what keeps an actor awake: it neither receives nor ticks any more.
+    /// Moves an actor out of the awake phase, so that it receives no more frames or ticks.
     pub fn shut(&mut self, id: ActorId, phase: Phase) {
         let now = self.now;
         let actor = &mut self.actors[id.0];
@@ -196,14 +201,14 @@ impl World {
         self.requeue(id);
     }
 
-    /// What an actor took of the queue `combiner` and is not done with goes to the next one.
+    /// Requeues an actor's unacknowledged messages from the `combiner` queue for the next combiner.
     fn requeue(&mut self, id: ActorId) {
         for (_, message) in std::mem::take(&mut self.actors[id.0].taken) {
             self.send(message, 0);
         }
     }
 
-    /// Tells an actor what became of frames.
+    /// Reports publish outcomes to an actor.
     pub fn tell(&mut self, id: ActorId, receipts: &[Receipt]) -> Result<()> {
         for receipt in receipts {
             self.actors[id.0].outstanding.remove(&receipt.id);
@@ -213,7 +218,7 @@ impl World {
         self.call(id, |life, now| life.settle(now, receipts)).map(|_| ())
     }
 
-    /// The connection of an actor has broken: what the broker has not told it of has failed, or may have.
+    /// Simulates a broken connection by reporting all of an actor's outstanding frames as failed.
     pub fn fail_outstanding(&mut self, id: ActorId) -> Result<()> {
         self.events.retain(|_, event| !matches!(event, Event::Receipt(whom, _) if *whom == id));
         let failed: Vec<_> = self.actors[id.0].outstanding.iter().copied().collect();
@@ -224,7 +229,8 @@ impl World {
         self.tell(id, &receipts)
     }
 
-    /// Changes how the broker treats publishers. When it is fine again, those that it kept waiting get their answer.
+    /// Sets the broker's fault mode. When the broker recovers, publishers receive the outcomes that
+    /// it withheld.
     pub fn set_mood(&mut self, mood: Mood) {
         let earlier = std::mem::replace(&mut self.broker.mood, mood);
         if mood != Mood::Fine {
@@ -247,13 +253,13 @@ impl World {
         }
     }
 
-    /// Puts a message under way.
+    /// Schedules a message's arrival after the network latency plus `extra_ms`.
     pub fn send(&mut self, message: Message, extra_ms: u64) {
         let due = self.now.plus_ms(self.latency_ms() + extra_ms);
         self.push(due, Event::Arrival(message));
     }
 
-    /// Turns round the order of what is under way to an actor's inbox.
+    /// Reverses the order of the queued and in-flight messages for an actor's inbox.
     pub fn reorder(&mut self, id: ActorId) {
         let actor = &self.actors[id.0];
         let (cluster, inbox) = (actor.config.cluster.clone(), Queue::Inbox(actor.name.clone()));
@@ -283,7 +289,8 @@ impl World {
         }
     }
 
-    /// Who takes a message out of its queue: for an inbox, whoever has that name.
+    /// Picks the actor that consumes `message`. For an inbox, that is the latest actor with its
+    /// name.
     fn receiver(&mut self, message: &Message) -> Option<ActorId> {
         let here = |actor: &Actor| actor.config.cluster == message.cluster;
         let candidates: Vec<usize> = match &message.queue {
@@ -373,7 +380,8 @@ impl World {
         self.call(id, |life, now| life.receive(now, &bodies)).map(|_| ())
     }
 
-    /// Hands the inbox of whoever is awake to it, at most so many messages each. Gives whether there was any.
+    /// Delivers up to `limit` inbox messages to each awake actor. Returns whether any were
+    /// delivered.
     fn drain(&mut self, most: usize) -> Result<bool> {
         let mut any = false;
         for at in 0..self.actors.len() {
@@ -390,21 +398,22 @@ impl World {
         Ok(any)
     }
 
-    /// When an actor's next call of its own is due, in true time: a tick, or a prolonged lease.
+    /// Returns the true time of an actor's next timer: a tick or the renewal of its awake period.
     fn due(&self, actor: &Actor) -> Option<Timestamp> {
         if actor.phase != Phase::Awake {
             return None;
         }
         let tick = actor.next_tick.map(|tick| {
             let tick = Timestamp(tick.0.saturating_add_signed(-actor.clock_ms)).max(self.now);
-            // A tick that asks for another at once gets it a millisecond later: time goes on.
+            // Keep ticks at least 1 ms apart, so that time advances even if a tick requests another
+            // at once.
             actor.ticked.map_or(tick, |ticked| tick.max(ticked.plus_ms(1)))
         });
         Some(tick.unwrap_or(actor.renew).min(actor.renew)).filter(|due| *due < Timestamp(u64::MAX))
     }
 
-    /// Does what is next, if it is due until then, and gives whether there was anything. `one_by_one`: a replica takes
-    /// one message a call.
+    /// Processes the next event if it is due by `until`, and returns whether there was one. With
+    /// `one_by_one`, each `receive` call gets a single message.
     pub fn step(&mut self, until: Timestamp, one_by_one: bool) -> Result<bool> {
         if self.drain(if one_by_one { 1 } else { BATCH_MAX })? {
             return Ok(true);
@@ -436,15 +445,15 @@ impl World {
         Ok(true)
     }
 
-    /// Lets time pass until then.
+    /// Processes all events up to `until`, and advances the clock to that time.
     pub fn run_until(&mut self, until: Timestamp) -> Result<()> {
         while self.step(until, false)? {}
         self.now = self.now.max(until);
         Ok(())
     }
 
-    /// Whether nothing is under way and no answer waits for a frame that has not been sent. `quiet`: and whether every
-    /// replica that is awake says that it has nothing to do.
+    /// Returns whether no message is in flight and no response waits for an unsent frame. With
+    /// `quiet`, every awake replica must also report that it has no pending work.
     pub fn is_still(&self, quiet: bool) -> bool {
         let mut awake = self.actors.iter().filter(|actor| actor.phase == Phase::Awake);
         let is_still = |actor: &Actor| {
@@ -454,7 +463,7 @@ impl World {
         self.events.is_empty() && awake.all(is_still)
     }
 
-    /// What keeps the world from being still, for the message of a failure.
+    /// Describes the work that is still pending, for use in a failure message.
     pub fn unrest(&self) -> String {
         let awake = self.actors.iter().filter(|actor| actor.phase == Phase::Awake);
         let told = awake.map(|actor| {

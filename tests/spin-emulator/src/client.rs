@@ -1,4 +1,4 @@
-//! The HTTP client that guests have. Unlike Spin's it has no TLS.
+//! The outbound HTTP client for guests. Unlike Spin's client, it does not support TLS.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
 
 use super::outbound::AllowedHosts;
 
-/// Sends requests to the hosts of `allowed_outbound_hosts`.
+/// An HTTP client that only sends requests to the hosts in `allowed_outbound_hosts`.
 pub struct Client(pub Arc<AllowedHosts>);
 
-/// An answer, and what drives its connection.
+/// An HTTP response, and the future that drives its connection.
 type Sent = (Response, Box<dyn Future<Output = Result<(), Error>> + Send>);
 
 impl WasiHttpHooks for Client {
@@ -39,7 +39,7 @@ async fn send(allowed: Arc<AllowedHosts>, mut request: Request<WasiBody>) -> Res
     let address = format!("{}:{}", uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(80));
     let stream = TcpStream::connect(address).await.map_err(|_| Error::ConnectionRefused)?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    // It ends when the request or its answer is dropped.
+    // The connection task exits when the request or its response is dropped.
     let connection = tokio::spawn(connection);
     *request.uri_mut() = uri.path_and_query().cloned().map(Into::into).unwrap_or_default();
     let response = sender.send_request(request).await?;

@@ -1,4 +1,5 @@
-//! A component together with those that it depends on, made one component, as Spin does before it compiles.
+//! Composes a Wasm component and its dependencies into one component, as Spin does before
+//! compiling.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -7,14 +8,16 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use wac_graph::types::Package;
 use wac_graph::{CompositionGraph, EncodeOptions};
 
-/// Gives a component those that it depends on: by name of a package (`package:name`, perhaps with `@version`) or of an
-/// interface (`package:name/interface`, likewise), the component that has it.
+/// Links `dependencies` into `component` and returns the composed component.
+///
+/// Each key names a package (`package:name`) or an interface (`package:name/interface`), optionally
+/// with `@version`. Its value is the component that exports it. Spin registers dependencies by
+/// package and instantiates each separately, so a package may appear only once. To import several
+/// interfaces from one component, name the package.
 ///
 /// # Errors
-/// What Spin refuses as well: bytes are no component, a name matches no import, two match one, a dependency lacks what
-/// is imported or has it otherwise, or two names are of one package. Spin registers a dependency by its package alone,
-/// so it takes one name a package, and each has an instance of its own: for several interfaces of one component, name
-/// the package.
+/// Fails in the same cases as Spin: an input is not a component, a name matches no import, two
+/// names match the same import or package, or a dependency lacks a compatible export.
 pub fn compose(component: Vec<u8>, dependencies: &BTreeMap<String, Vec<u8>>) -> Result<Vec<u8>> {
     if dependencies.is_empty() {
         return Ok(component);
@@ -68,13 +71,13 @@ fn told<E: Display>(what: &str) -> impl FnOnce(E) -> anyhow::Error {
     move |error| anyhow!("{what}: {error:#}")
 }
 
-/// An error and what it comes from, in one line.
+/// Formats an error and its chain of sources on one line.
 fn chain(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
     causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
-/// The name of an import or of a dependency.
+/// A parsed import or dependency name: `package[/interface][@version]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Name<'a> {
     package: &'a str,
@@ -89,7 +92,7 @@ impl<'a> Name<'a> {
         Self { package, interface, version }
     }
 
-    /// Whether an import is what is named: what is left out matches anything.
+    /// Returns whether `import` matches this name. An omitted interface or version matches any.
     fn matches(&self, import: &str) -> bool {
         let import = Name::parse(import);
         self.package == import.package
@@ -106,7 +109,7 @@ impl<'a> Name<'a> {
 mod tests {
     use super::*;
 
-    /// A component that exports two interfaces, one of which counts what the other was told.
+    /// A component that exports two interfaces: `add` increments a counter, and `total` reads it.
     const COUNTER: &str = r#"(component
         (core module $m
             (global $n (mut i32) (i32.const 0))
@@ -120,7 +123,7 @@ mod tests {
         (export "t:counter/add@0.1.0" (instance $one))
         (export "t:counter/total@0.1.0" (instance $other)))"#;
 
-    /// A component that adds twice with the one and asks the other.
+    /// A component that calls the imported `add` twice and returns the result of `total`.
     const USER: &str = r#"(component
         (import "t:counter/add@0.1.0" (instance $one (export "add" (func))))
         (import "t:counter/total@0.1.0" (instance $other (export "total" (func (result u32)))))

@@ -1,4 +1,4 @@
-//! The platform over HTTP: the application at one address, what the tests ask of the platform at another.
+//! The emulator's two HTTP servers: one for the application, and one with control routes for tests.
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -26,30 +26,31 @@ use super::manifest::Route;
 use super::shelf::Shelf;
 use super::tally::Tally;
 
-/// What both addresses serve.
+/// State shared by the application server and the control server.
 pub struct Served {
-    /// The instances, and the queue before them.
+    /// Queues requests and dispatches them to component instances.
     pub handler: ProxyHandler<Instances>,
-    /// Which paths are theirs.
+    /// The request paths that are routed to the component.
     pub route: Route,
-    /// The application's store.
+    /// The application's key-value store.
     pub shelf: Shelf,
-    /// What was counted.
+    /// The counters that `GET /stats` reports.
     pub tally: Arc<Tally>,
 }
 
-/// Serves the application at this address, with port 0 at a free one, and returns where. It ends with the runtime.
+/// Serves the application on `address` until the runtime shuts down. Returns the bound address,
+/// which has a free port if `address` has port 0.
 ///
 /// # Errors
-/// The address is taken.
+/// Fails if the address cannot be bound.
 pub async fn serve_application(served: &Arc<Served>, address: SocketAddr) -> Result<SocketAddr> {
     serve(Router::new().fallback(answer).with_state(Arc::clone(served)), address).await
 }
 
-/// Serves `GET /stats` and `POST /evict` in the same way.
+/// Serves `GET /stats` and `POST /evict` on `address`, and returns the bound address.
 ///
 /// # Errors
-/// The address is taken.
+/// Fails if the address cannot be bound.
 pub async fn serve_control(served: &Arc<Served>, address: SocketAddr) -> Result<SocketAddr> {
     let router = Router::new().route("/stats", get(stats)).route("/evict", post(evict));
     serve(router.with_state(Arc::clone(served)), address).await
@@ -59,7 +60,7 @@ async fn serve(router: Router, address: SocketAddr) -> Result<SocketAddr> {
     let listener = TcpListener::bind(address).await.with_context(|| address.to_string())?;
     let address = listener.local_addr()?;
     tokio::spawn(async move {
-        // It ends with the process.
+        // The server runs until the process exits, so its result is not needed.
         let _ = axum::serve(listener, router).await;
     });
     Ok(address)
@@ -91,7 +92,7 @@ async fn instance_answers(served: &Served, mut request: Request) -> Result<Respo
     Ok(answer.map(|body| Body::new(Sent { body, answering })))
 }
 
-/// The body of an answer. It ends when it was sent, or when the client left.
+/// A response body that counts as in flight until it is fully sent or the client disconnects.
 struct Sent {
     body: WasiBody,
     answering: Answering,
@@ -101,7 +102,8 @@ impl HttpBody for Sent {
     type Data = Bytes;
     type Error = Error;
 
-    /// An end for want of an instance is none: the client must not take a part for the whole.
+    /// Returns an error instead of end-of-stream if the instance died, so that the client does not
+    /// mistake a truncated body for a complete one.
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         let frame = Pin::new(&mut self.body).poll_frame(cx);
         if matches!(frame, Poll::Ready(None)) && self.answering.is_broken() {
@@ -119,14 +121,14 @@ impl HttpBody for Sent {
     }
 }
 
-/// The address of a request with scheme and host, as Spin hands it on.
+/// Returns the request's URI with scheme and host, which is the form that Spin passes to guests.
 fn absolute(request: &Request) -> Result<Uri> {
     let mut parts = request.uri().clone().into_parts();
     let host = request.headers().get(header::HOST).map(|host| Authority::try_from(host.as_bytes())).transpose()?;
     if let (Some(host), Some(authority)) = (&host, &parts.authority) {
-        ensure!(host == authority, "the header host differs from the host of the address");
+        ensure!(host == authority, "the Host header differs from the host in the URI");
     }
-    parts.authority = Some(host.or(parts.authority.take()).context("there is no header host")?);
+    parts.authority = Some(host.or(parts.authority.take()).context("the Host header is missing")?);
     parts.scheme = Some(Scheme::HTTP);
     Ok(Uri::from_parts(parts)?)
 }

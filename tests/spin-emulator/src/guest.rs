@@ -1,4 +1,4 @@
-//! What one instance of the component has of the world, and what it is linked with.
+//! Compiles and links the application, and creates the host state for each guest instance.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,11 +24,11 @@ use super::outbound::AllowedHosts;
 use super::shelf::Shelf;
 use super::tally::{Tally, count};
 
-/// What belongs to one instance.
+/// The host state of one guest instance.
 pub struct Guest {
-    /// Spin's own interfaces.
+    /// State for Spin's key-value and variables interfaces.
     pub offered: Offered,
-    /// What the guest holds by number.
+    /// The resources to which the guest holds handles.
     pub table: ResourceTable,
     wasi: WasiCtx,
     http: WasiHttpCtx,
@@ -47,7 +47,7 @@ impl WasiHttpView for Guest {
     }
 }
 
-/// A compiled application, of which instances can be made.
+/// A compiled and linked application, from which instances are created.
 pub struct Template {
     pre: InstancePre<Guest>,
     shelf: Shelf,
@@ -58,8 +58,8 @@ pub struct Template {
     tally: Arc<Tally>,
 }
 
-/// The machine code of an application, from this folder, or composed, compiled and left there. It is named for its parts, since
-/// composing alone takes seconds.
+/// Loads the compiled application from the cache directory, composing and compiling it on a miss.
+/// The cache key is a hash of the inputs, since composition alone takes seconds.
 fn component_of(
     engine: &Engine,
     source: Vec<u8>,
@@ -76,27 +76,29 @@ fn component_of(
     let name: String = hex::encode(parts.finalize());
     let path = folder.join(format!("{name}-{:016x}.cwasm", made_for.finish()));
     fs::create_dir_all(folder)?;
-    // Tests start many platforms at once. One compiles, and the others wait for it.
+    // Tests start many emulators at once. The lock lets one compile while the others wait.
     let lock = fs::File::create(path.with_extension("lock"))?;
     if !path.exists() {
         lock.lock()?;
     }
     if !path.exists() {
-        // Renamed into place, since the process may be killed meanwhile.
+        // Rename into place, so that a killed process cannot leave a partial file in the cache.
         let own = path.with_extension(std::process::id().to_string());
         fs::write(&own, engine.precompile_component(&compose(source, dependencies)?).map_err(told)?)?;
         fs::rename(&own, &path)?;
     }
-    // SAFETY: only this program writes there, whole files, each named for what it was made of and for.
+    // SAFETY: only this emulator writes the cache. Each file is written atomically, and its name
+    // includes the hashes of its inputs and of the engine configuration.
     unsafe { Component::deserialize_file(engine, &path) }.map_err(told)
 }
 
 impl Template {
-    /// Composes and compiles an application whose files are in this folder. Takes some ten seconds, unless `compiled` is a
-    /// folder where that was left by an earlier run.
+    /// Composes and compiles the application. This takes about ten seconds, unless `compiled` is a
+    /// cache directory that an earlier run has filled.
     ///
     /// # Errors
-    /// A file is missing or no component, they do not fit each other, or the component imports what is not offered.
+    /// Fails if a file is missing or is not a component, if the components are incompatible, or if
+    /// they import an interface that the emulator lacks.
     pub fn compile(
         folder: &Path,
         application: &Application,
@@ -129,12 +131,12 @@ impl Template {
         Ok((engine, template))
     }
 
-    /// What instances are made of.
+    /// Returns the linked component, ready to be instantiated.
     pub fn pre(&self) -> &InstancePre<Guest> {
         &self.pre
     }
 
-    /// A store for one more instance.
+    /// Creates the wasmtime store for a new instance.
     pub fn store(&self) -> Store<Guest> {
         let environment: Vec<_> = self.environment.iter().collect();
         let (allowed, tally) = (Arc::clone(&self.allowed_hosts), Arc::clone(&self.tally));
@@ -162,14 +164,15 @@ impl Template {
             client: Client(Arc::clone(&self.allowed_hosts)),
         };
         let mut store = Store::new(self.pre.engine(), guest);
-        // A guest that computes for long lets others run at each tick, as in Spin.
+        // As in Spin, a CPU-bound guest yields to other tasks at every epoch tick.
         store.set_epoch_deadline(1);
         store.epoch_deadline_async_yield_and_update(1);
         store
     }
 }
 
-/// Whether a guest may do this with a socket. Connections that it may try are counted, others are told.
+/// Returns whether a guest may use a socket address for `purpose`. Counts allowed connection
+/// attempts and logs denied ones.
 fn may(allowed: &AllowedHosts, address: SocketAddr, purpose: SocketAddrUse, tally: &Tally) -> bool {
     match purpose {
         SocketAddrUse::TcpConnect if allowed.allow(address) => {
@@ -180,7 +183,7 @@ fn may(allowed: &AllowedHosts, address: SocketAddr, purpose: SocketAddrUse, tall
             eprintln!("a component tried to connect to {address}, which allowed_outbound_hosts does not allow");
             false
         }
-        // To connect is to bind to any port before.
+        // An outgoing connection first binds to an ephemeral port, so allow that bind.
         SocketAddrUse::TcpBind => address.ip().is_unspecified() && address.port() == 0,
         SocketAddrUse::TcpListen
         | SocketAddrUse::TcpAccept
@@ -196,7 +199,7 @@ fn engine() -> wasmtime::Result<Engine> {
     Engine::new(&config)
 }
 
-/// WASI 0.2 and 0.3, HTTP of 0.3, and Spin's own.
+/// Adds WASI 0.2, WASI 0.3, WASI HTTP 0.3 and Spin's interfaces to the linker.
 fn link(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     add_to_linker_async(linker)?;
     wasmtime_wasi::p3::add_to_linker(linker)?;
@@ -204,7 +207,7 @@ fn link(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
     interfaces::add_to_linker(linker)
 }
 
-/// wasmtime's errors as others are.
+/// Converts a wasmtime error to an `anyhow` error.
 fn told(error: wasmtime::Error) -> anyhow::Error {
     anyhow!("{error:#}")
 }

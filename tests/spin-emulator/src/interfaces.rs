@@ -1,4 +1,4 @@
-//! Spin's own interfaces, as `spin-sdk` 7 asks for them: key-value stores and variables.
+//! Implements Spin's key-value and variables interfaces, in the versions that `spin-sdk` 7 imports.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -61,43 +61,43 @@ wasmtime::component::bindgen!({
     require_store_data_send: true,
 });
 
-/// How many stores an instance may have open at a time, as in Spin.
+/// The maximum number of key-value stores that an instance may have open, as in Spin.
 const OPEN_STORES_MAX: u32 = 256;
 
-/// A store that a guest has opened.
+/// A guest's handle to an open key-value store.
 pub struct OpenStore;
 
-/// What an instance sees of Spin's interfaces.
+/// Per-instance state for Spin's key-value and variables interfaces.
 pub struct Offered {
-    /// The application's store.
+    /// The application's key-value store.
     pub shelf: Shelf,
-    /// The labels that the component may open stores by.
+    /// The labels of the key-value stores that the component may open.
     pub labels: Arc<[String]>,
-    /// The component's variables.
+    /// The component's variables, by name.
     pub variables: Arc<BTreeMap<String, String>>,
-    /// Where it is counted.
+    /// The counters in which key-value operations are recorded.
     pub tally: Arc<Tally>,
-    /// How many stores are open.
+    /// The number of store handles that the instance has open.
     pub open: u32,
 }
 
-/// [`Offered`] together with the table of what guests hold.
+/// Borrows an instance's [`Offered`] together with its resource table.
 pub struct OfferedView<'a> {
     offered: &'a mut Offered,
     table: &'a mut ResourceTable,
 }
 
-/// Names [`OfferedView`] for the linker.
+/// The marker type through which the linker obtains an [`OfferedView`].
 pub struct HasOffered;
 
 impl HasData for HasOffered {
     type Data<'a> = OfferedView<'a>;
 }
 
-/// Adds both interfaces.
+/// Adds the key-value and variables interfaces to the linker.
 ///
 /// # Errors
-/// They are there already.
+/// Fails if the linker already defines them.
 pub fn add_to_linker(linker: &mut Linker<Guest>) -> Result<()> {
     fn view(guest: &mut Guest) -> OfferedView<'_> {
         OfferedView { offered: &mut guest.offered, table: &mut guest.table }
@@ -106,7 +106,7 @@ pub fn add_to_linker(linker: &mut Linker<Guest>) -> Result<()> {
     variables::add_to_linker::<_, HasOffered>(linker, view)
 }
 
-/// The store of the application and its counters, for a call that the guest may make while it does something else.
+/// Clones the handles to the key-value store and the metrics, for use in an asynchronous call.
 fn shelf<T>(accessor: &Accessor<T, HasOffered>) -> (Shelf, Arc<Tally>) {
     accessor.with(|mut access| {
         let view = access.get();
@@ -114,7 +114,7 @@ fn shelf<T>(accessor: &Accessor<T, HasOffered>) -> (Shelf, Arc<Tally>) {
     })
 }
 
-/// Does something with the file system elsewhere, so that other instances go on.
+/// Runs file I/O on the blocking thread pool, so that it does not stall other instances.
 async fn elsewhere<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<Result<T, key_value::Error>> {
@@ -139,8 +139,8 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasOffered {
     ) -> Result<Result<Resource<OpenStore>, key_value::Error>> {
         accessor.with(|mut access| {
             let view = access.get();
-            // Labels that the application does not have are refused when it starts, so none of those that it may open
-            // is `no-such-store`.
+            // Unknown labels in the manifest are rejected at startup, so `no-such-store` cannot
+            // occur here.
             if !view.offered.labels.contains(&label) {
                 return Ok(Err(key_value::Error::AccessDenied));
             }

@@ -1,10 +1,11 @@
-//! A platform that does with an application of one component what `spin up` of Spin 4.1 does: it reads `spin.toml`,
-//! composes the component with its dependencies, gives it WASI 0.2 and 0.3 and Spin's key-value store and variables,
-//! and lets instances come and go with the requests.
+//! Emulates `spin up` of Spin 4.1 for an application with one component.
 //!
-//! Both Spin and this use the handler of `wasmtime-wasi-http`, so which instance takes a request and what keeps it
-//! alive is decided by the same code. What is not offered (other triggers, several components, outbound HTTP, files,
-//! further stores) is refused when an application is read.
+//! The emulator reads `spin.toml`, composes the component with its dependencies, and provides WASI
+//! 0.2 and 0.3 and Spin's key-value store and variables. It starts and drops instances on demand.
+//!
+//! Like Spin, it uses the request handler of `wasmtime-wasi-http`, so the same code decides which
+//! instance gets a request and how long an instance lives. A manifest that needs an unsupported
+//! feature (other triggers, several components, files, additional stores) is rejected.
 
 mod client;
 mod composition;
@@ -36,39 +37,41 @@ use self::manifest::Application;
 pub use self::shelf::Shelf;
 use self::tally::Tally;
 
-/// How long a guest computes before others get their turn.
+/// The time for which a guest may compute before it must yield to other tasks.
 const TURN: Duration = Duration::from_millis(10);
 
-/// What a platform goes by.
+/// The configuration of the emulator.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The folder of `spin.toml`.
+    /// The directory that contains `spin.toml`.
     pub folder: PathBuf,
-    /// Where the application is served; port 0: a free one.
+    /// The address on which to serve the application. Port 0 picks a free port.
     pub listen: SocketAddr,
-    /// Values of the application's variables, in place of their defaults.
+    /// Values that override the defaults of the application's variables.
     pub variables: BTreeMap<String, String>,
-    /// Where the key-value store is; none: in memory.
+    /// The directory of the key-value store, or `None` to keep it in memory.
     pub state: Option<PathBuf>,
-    /// Where compiled applications are kept for later runs; none: nowhere.
+    /// The cache directory for compiled applications, or `None` to disable the cache.
     pub compiled: Option<PathBuf>,
-    /// Which instances answer, and when they are dropped.
+    /// The limits on instance reuse and idle time.
     pub keeping: Keeping,
 }
 
-/// Where a platform serves what.
+/// The addresses on which a running emulator listens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addresses {
-    /// The application.
+    /// The address of the application.
     pub listening: SocketAddr,
-    /// `GET /stats`: what was counted; `POST /evict`: drops all instances at once, as scaling to zero does.
+    /// The address of the control server. `GET /stats` returns the metrics, and `POST /evict` drops
+    /// all instances, as scaling to zero does.
     pub control: SocketAddr,
 }
 
-/// Starts a platform in this tokio runtime, and with it ends it.
+/// Starts the emulator on the current tokio runtime. It runs until the runtime shuts down.
 ///
 /// # Errors
-/// Spin would refuse the application, it asks for what is not offered, or the address is taken.
+/// Fails if the application is invalid or needs an unsupported feature, or if the address cannot be
+/// bound.
 pub async fn start(settings: &Settings) -> Result<Addresses> {
     let application = Application::read(&settings.folder, &settings.variables)?;
     let tally = Arc::new(Tally::default());

@@ -1,4 +1,5 @@
-//! How long instances live, and which of them answers: the rules of Spin, which has them from wasmtime's own handler.
+//! Decides which instance handles a request and when an instance is dropped. The rules are those of
+//! Spin, which takes them from wasmtime's request handler.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -20,29 +21,29 @@ use wasmtime_wasi_http::p3::bindings::ServicePre;
 use super::guest::{Guest, Template};
 use super::tally::{Tally, count};
 
-/// Which instances answer, and when they are dropped.
+/// Limits on how much an instance is reused and how long it may be idle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Keeping {
-    /// How long an instance may be without a request.
+    /// The idle time after which an instance is dropped.
     pub idle: Duration,
-    /// How many requests one instance answers, at least one.
+    /// The total number of requests that one instance handles. At least 1.
     pub max_requests: usize,
-    /// How many of them at a time, at least one.
+    /// The number of requests that one instance handles concurrently. At least 1.
     pub max_concurrent: usize,
-    /// Whether only responses keep an instance alive, as in Spin 4.0. It is then dropped at its idle
-    /// time, and as soon as it has sent the response to its last request, whatever it is doing in
-    /// the background. Spin 4.1 waits until nothing runs.
+    /// Whether background work is ignored when deciding to drop an instance, as in Spin 4.0. The
+    /// instance is then dropped after its idle time, or right after its last allowed response. Spin
+    /// 4.1 waits for background work to finish.
     pub drops_background_work: bool,
 }
 
 impl Default for Keeping {
-    /// What `spin up` has without flags.
+    /// Returns the defaults of `spin up`.
     fn default() -> Self {
         Self { idle: Duration::from_secs(1), max_requests: 128, max_concurrent: 16, drops_background_work: false }
     }
 }
 
-/// All instances of an application.
+/// The pool of an application's running instances.
 pub struct Instances {
     template: Template,
     service: ServicePre<Guest>,
@@ -54,10 +55,10 @@ pub struct Instances {
 }
 
 impl Instances {
-    /// None yet; they are made as requests come.
+    /// Creates an empty pool. Instances are started as requests arrive.
     ///
     /// # Errors
-    /// The component does not answer HTTP of WASI 0.3.
+    /// Fails if the component does not export the WASI 0.3 HTTP handler.
     pub fn new(template: Template, keeping: Keeping, tally: Arc<Tally>) -> wasmtime::Result<Self> {
         Ok(Self {
             service: ServicePre::new(template.pre().clone())?,
@@ -70,17 +71,17 @@ impl Instances {
         })
     }
 
-    /// How many there are.
+    /// Returns the number of running instances.
     pub fn live(&self) -> usize {
         self.live.borrow().len()
     }
 
-    /// Drops all that there are, in the midst of whatever they do, and returns how many once they are gone. Requests
-    /// that they have not answered fail, answers that they stream break off.
+    /// Drops all running instances immediately, waits until they are gone, and returns their
+    /// number. Their pending requests fail, and streaming responses are cut off.
     pub async fn evict(&self) -> usize {
         let meant = self.live.borrow().clone();
         self.evictions.send_modify(|number| *number += 1);
-        // The sender is here, so it does not fail.
+        // `wait_for` cannot fail, because `self` owns the sender.
         let _ = self.live.subscribe().wait_for(|live| live.is_disjoint(&meant)).await;
         meant.len()
     }
@@ -102,7 +103,8 @@ impl HandlerState for Instances {
             live.insert(id);
         });
         let evicted = async move {
-            // An end of the sender is an end of the platform.
+            // A closed channel means that the emulator is shutting down, which counts as an
+            // eviction.
             let _ = evictions.changed().await;
         };
         Ok(Instance {
@@ -126,26 +128,26 @@ impl HandlerState for Instances {
     }
 }
 
-/// The answers that an instance owes or sends.
+/// Tracks the in-flight responses of one instance, and why the instance was dropped.
 #[derive(Debug)]
 struct Answers {
     open: Mutex<Open>,
-    /// The instance was dropped because it was idle or had served its last request; it did not fail.
+    /// The instance was dropped because it was idle or had served its last request.
     was_idle: AtomicBool,
-    /// The instance was dropped because all were.
+    /// The instance was dropped by an eviction.
     was_evicted: AtomicBool,
-    /// The instance is gone, and was not idle.
+    /// The instance failed or was evicted, so its unfinished responses are truncated.
     broken: AtomicBool,
 }
 
 #[derive(Debug)]
 struct Open {
     number: usize,
-    /// How many requests the instance has taken in all.
+    /// The total number of requests that the instance has accepted.
     taken: usize,
     /// Wakes [`Expiration`] when a response has been sent.
     waker: Option<Waker>,
-    /// When the last one ended.
+    /// The time at which the latest response finished, or the instance started.
     since: Instant,
 }
 
@@ -161,7 +163,7 @@ impl Default for Answers {
     }
 }
 
-/// One answer, from the moment that an instance takes its request until this is dropped.
+/// A guard that counts a response as in flight, from the start of its request until it is dropped.
 #[derive(Debug)]
 pub struct Answering(Arc<Answers>);
 
@@ -173,7 +175,7 @@ impl Answering {
         Self(Arc::clone(answers))
     }
 
-    /// Whether the instance failed or was evicted, so that what it had not sent is missing.
+    /// Returns whether the instance failed or was evicted, in which case the response is truncated.
     pub fn is_broken(&self) -> bool {
         self.0.broken.load(Ordering::Acquire)
     }
@@ -190,10 +192,11 @@ impl Drop for Answering {
     }
 }
 
-/// Goes with a request to the instance that takes it, which leaves there what is to be kept while the answer is sent.
+/// Passed along with a request. The instance that accepts the request stores a guard in it, which
+/// the server holds until the response is sent.
 pub type Lease = Arc<Mutex<Option<Answering>>>;
 
-/// Tells when an instance is to be dropped.
+/// Signals the request handler when an instance should be dropped.
 pub struct Expiration {
     keeping: Keeping,
     answers: Arc<Answers>,
@@ -202,7 +205,7 @@ pub struct Expiration {
 }
 
 impl Expiration {
-    /// Since when the instance has been idle; none if it is not.
+    /// Returns the time at which the instance became idle, or `None` if it is busy.
     fn idle_since(&self, status: WorkerStatus, start: Instant) -> Option<Instant> {
         match status {
             WorkerStatus::Requests => None,
@@ -243,7 +246,7 @@ impl WorkerExpiration for Expiration {
     }
 }
 
-/// What an instance goes by.
+/// Per-instance state that the request handler consults to admit requests and to clean up.
 pub struct Life {
     id: u64,
     keeping: Keeping,
@@ -274,14 +277,14 @@ impl WorkerState for Life {
     ) -> Pin<Box<dyn Future<Output = ()> + 'static + Send + Sync>> {
         count(&self.tally.requests);
         *lease.lock().unwrap() = Some(Answering::begin(&self.answers));
-        // A request may take as long as it likes, as by `spin up` without flags.
+        // Requests never time out, which is the default of `spin up`.
         Box::pin(std::future::pending())
     }
 
     fn drop(&self, store: Store<Guest>, result: Result<(), wasmtime::Error>) {
         let was_idle = self.answers.was_idle.load(Ordering::Relaxed);
         let was_evicted = self.answers.was_evicted.load(Ordering::Relaxed);
-        // Before the store is dropped, since answers end with it.
+        // Set the flag before dropping the store, since that ends the response bodies.
         let is_broken = was_evicted || (result.is_err() && !was_idle);
         self.answers.broken.store(is_broken, Ordering::Release);
         if let Err(error) = result
@@ -290,7 +293,8 @@ impl WorkerState for Life {
         {
             eprintln!("instance {} failed: {error:?}", self.id);
         }
-        // What it holds is let go before it is told to be gone: its connections, above all.
+        // Release the instance's resources, especially its connections, before reporting it as
+        // gone.
         drop(store);
         count(&self.tally.ended);
         self.live.send_modify(|live| {

@@ -1,4 +1,4 @@
-//! Runs a Spin application of one component, as `spin up` does, to try Dayfly's with.
+//! The `spin-emulator` binary, which runs a single-component Spin application like `spin up`.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -10,11 +10,12 @@ use clap::Parser;
 use dayfly_spin_emulator::{Keeping, Settings, start};
 use serde_json::json;
 
-/// A Spin application on this machine, as by `spin up`: instances come with requests and go when they are idle
+/// A Spin application on this machine, as by `spin up`: instances come with requests and go when
+/// they are idle
 ///
-/// The first line that it prints is JSON: `listening`, where the application is, and `control`, where to ask what was
-/// counted (GET /stats) and to drop all instances (POST /evict). What the component writes is on stderr.
-/// Ctrl-C ends it.
+/// The first line that it prints is JSON: `listening`, where the application is, and `control`,
+/// where to ask what was counted (GET /stats) and to drop all instances (POST /evict). What the
+/// component writes is on stderr. Ctrl-C ends it.
 #[derive(Debug, Parser)]
 #[command(name = "spin-emulator", max_term_width = 100)]
 struct Arguments {
@@ -74,6 +75,6 @@ fn main() -> Result<()> {
         let told = json!({"listening": at.listening.to_string(), "control": at.control.to_string()});
         let mut stdout = std::io::stdout();
         writeln!(stdout, "{told}").and_then(|()| stdout.flush()).context("stdout")?;
-        tokio::signal::ctrl_c().await.context("Ctrl-C cannot be waited for")
+        tokio::signal::ctrl_c().await.context("cannot wait for Ctrl-C")
     })
 }

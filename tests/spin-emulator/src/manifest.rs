@@ -1,7 +1,7 @@
-//! What `spin.toml` says: version 2 of Spin's manifest, for one component behind HTTP.
+//! Parses `spin.toml`: version 2 of Spin's manifest, limited to one component with an HTTP trigger.
 //!
-//! Whatever would change what runs and is not offered here is refused, so that nobody tests something else than Spin
-//! would run. What describes or builds an application is read over.
+//! Unsupported settings that affect run-time behaviour are rejected, so that a test never runs
+//! something different from what Spin would run. Metadata and build settings are ignored.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,39 +13,40 @@ use serde::de::IgnoredAny;
 use super::outbound::AllowedHosts;
 use super::variables::{Variables, check_name};
 
-/// The file in an application's folder.
+/// The name of the manifest file in an application's directory.
 const FILE: &str = "spin.toml";
-/// The one key-value store that Spin has without further configuration.
+/// The label of the only key-value store that Spin provides without extra configuration.
 const DEFAULT_STORE: &str = "default";
 
-/// An application, its variables filled in.
+/// A parsed manifest, with all variables substituted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Application {
     /// The component's name.
     pub component: String,
-    /// The file of the component, relative to the folder.
+    /// The path of the component's Wasm file, relative to the application directory.
     pub source: String,
-    /// By name of a package (`package:name` or `package:name@version`) or interface (`package:name/interface`, with or
-    /// without version): the file of the component that has it, relative to the folder.
+    /// Maps each imported package (`package:name`) or interface (`package:name/interface`), with an
+    /// optional `@version`, to the Wasm file that exports it. Paths are relative to the application
+    /// directory.
     pub dependencies: BTreeMap<String, String>,
-    /// Which paths the component answers.
+    /// The request paths that the component handles.
     pub route: Route,
-    /// The component's own variables.
+    /// The component's variables, by name.
     pub variables: BTreeMap<String, String>,
-    /// What it may connect to.
+    /// The hosts to which the component may connect.
     pub allowed_hosts: AllowedHosts,
-    /// The labels of the key-value stores that it may open.
+    /// The labels of the key-value stores that the component may open.
     pub key_value_stores: Vec<String>,
-    /// The variables of its environment.
+    /// The component's environment variables.
     pub environment: BTreeMap<String, String>,
 }
 
-/// Which paths are meant.
+/// The set of request paths that an HTTP trigger matches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route {
-    /// This one alone.
+    /// Matches exactly this path.
     Exact(String),
-    /// This one and all below it; it ends without `/`.
+    /// Matches this path and all paths below it. The path has no trailing `/`.
     Below(String),
 }
 
@@ -64,7 +65,7 @@ impl Route {
         Ok(route)
     }
 
-    /// Whether this path is among them.
+    /// Returns whether the route matches `path`.
     pub fn takes(&self, path: &str) -> bool {
         match self {
             Self::Exact(exact) => path == exact,
@@ -143,20 +144,20 @@ struct Dependency {
 }
 
 impl Application {
-    /// Reads the manifest in a folder, with these values of its variables in place of their defaults.
+    /// Reads the manifest in an application directory. `overrides` replaces variable defaults.
     ///
     /// # Errors
-    /// There is none, Spin would refuse it, or it asks for something that is not offered here.
+    /// Fails if the manifest is missing or invalid, or needs an unsupported feature.
     pub fn read(folder: &Path, given: &BTreeMap<String, String>) -> Result<Self> {
         let file = folder.join(FILE);
         let text = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
         Self::parse(&text, given).with_context(|| file.display().to_string())
     }
 
-    /// The same of a manifest's text.
+    /// Parses the text of a manifest. `overrides` replaces variable defaults.
     ///
     /// # Errors
-    /// As with [`Application::read`].
+    /// See [`Application::read`].
     pub fn parse(text: &str, given: &BTreeMap<String, String>) -> Result<Self> {
         let mut manifest: Manifest = toml::from_str(text)?;
         let version = manifest.spin_manifest_version;
@@ -190,7 +191,7 @@ impl Application {
     }
 }
 
-/// What the application's variables are: as given, else their defaults.
+/// Resolves each declared variable to its override, or else to its default.
 fn values(declared: &BTreeMap<String, Variable>, given: &BTreeMap<String, String>) -> Result<Variables> {
     if let Some(unknown) = given.keys().find(|name| !declared.contains_key(*name)) {
         bail!("variable {unknown:?} is given and not in [variables]");

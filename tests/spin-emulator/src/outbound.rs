@@ -1,28 +1,31 @@
-//! Which addresses a guest may connect to.
+//! Implements `allowed_outbound_hosts`, the list of addresses to which a guest may connect.
 
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result};
 use axum::http::Uri;
 
-/// The addresses of `allowed_outbound_hosts`, each `tcp://HOST:PORT`.
+/// The parsed entries of `allowed_outbound_hosts`.
 ///
-/// As in Spin, what is compared is the address that is connected to: a name such as `localhost` is taken and never
-/// matches. `*` stands for any host or any port, `10.0.0.0/8` for a network. Entries of `http://` and `https://` are for the
-/// HTTP client, which compares names too, and takes the scheme's port if there is none. Spin's other clients are not offered here.
+/// A `tcp://HOST:PORT` entry applies to sockets. As in Spin, it is compared with the IP address, so
+/// a name such as `localhost` is accepted but never matches. `*` matches any host or port, and
+/// `10.0.0.0/8` matches a network.
+///
+/// An `http://` or `https://` entry applies to the HTTP client. It also matches host names, and its
+/// port defaults to that of the scheme. Spin's other clients are not supported.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AllowedHosts {
     hosts: Vec<(Host, Option<u16>)>,
-    /// Scheme, host and port.
+    /// The scheme, host and port of each HTTP entry. A port of `None` matches any port.
     origins: Vec<(String, String, Option<u16>)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Host {
     Any,
-    /// Addresses that have their first bits in common with this one, as many as said.
+    /// An IP network: a base address and a prefix length in bits.
     Network(IpAddr, u32),
-    /// A name, which no address is.
+    /// A host name, which never matches an IP address.
     Name,
 }
 
@@ -57,7 +60,7 @@ impl Host {
     }
 }
 
-/// How many bits an address has.
+/// Returns the length of an IP address in bits.
 fn width(address: IpAddr) -> u32 {
     if address.is_ipv4() { 32 } else { 128 }
 }
@@ -85,10 +88,10 @@ fn origin(entry: &str) -> Option<(String, String, Option<u16>)> {
 }
 
 impl AllowedHosts {
-    /// Reads the entries of a manifest, with their templates filled.
+    /// Parses the entries of a manifest, whose variables must already be substituted.
     ///
     /// # Errors
-    /// An entry is something else than `tcp://HOST:PORT` or `http(s)://HOST[:PORT]`.
+    /// Fails if an entry is neither `tcp://HOST:PORT` nor `http(s)://HOST[:PORT]`.
     pub fn parse<'a>(entries: impl IntoIterator<Item = &'a str>) -> Result<Self> {
         let (origins, hosts): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| entry.starts_with("http"));
         let origins = origins.into_iter().map(|entry| {
@@ -108,7 +111,7 @@ impl AllowedHosts {
         Ok(Self { hosts: hosts.collect::<Result<_>>()?, origins: origins.collect::<Result<_>>()? })
     }
 
-    /// Whether a request may be sent there.
+    /// Returns whether a guest may send an HTTP request to `uri`.
     pub fn allow_request(&self, uri: &Uri) -> bool {
         let (Some(scheme), Some(host)) = (uri.scheme_str(), uri.host()) else { return false };
         let port = uri.port_u16().or(usual_port(scheme));
@@ -118,7 +121,7 @@ impl AllowedHosts {
         })
     }
 
-    /// Whether this address may be connected to.
+    /// Returns whether a guest may open a TCP connection to `address`.
     pub fn allow(&self, address: SocketAddr) -> bool {
         let is_port = |port: Option<u16>| port.is_none_or(|port| port == address.port());
         self.hosts.iter().any(|(host, port)| host.is(address.ip()) && is_port(*port))
@@ -147,7 +150,7 @@ mod tests {
         assert!(allows("tcp://0.0.0.0/0:5672", "11.0.0.1:5672"));
         assert!(!allows("tcp://0.0.0.0/0:5672", "[::1]:5672"));
         assert!(allows("tcp://fd00::/8:5672", "[fd12::1]:5672"));
-        // A name is not what is connected to.
+        // Sockets are checked by IP address, so a host name never matches.
         assert!(!allows("tcp://localhost:5672", "127.0.0.1:5672"));
         assert!(!AllowedHosts::default().allow("127.0.0.1:5672".parse().unwrap()));
     }
@@ -163,7 +166,7 @@ mod tests {
             let allowed = AllowedHosts::parse([entry]).unwrap();
             assert!(allowed.allow_request(&good.parse().unwrap()), "{good}");
             assert!(!allowed.allow_request(&bad.parse().unwrap()), "{bad}");
-            assert!(!allowed.allow("127.0.0.1:1".parse().unwrap()), "{entry} is for no socket");
+            assert!(!allowed.allow("127.0.0.1:1".parse().unwrap()), "{entry} must not allow sockets");
         }
         assert!(AllowedHosts::parse(["http://"]).is_err());
     }

@@ -1,7 +1,7 @@
-//! The application's key-value store: one folder with a file a key, or memory.
+//! The application's key-value store, held in memory or in a directory with one file per key.
 //!
-//! A value is written beside its place and renamed into it. So a value is there whole or not at all, and one that was
-//! set stays when the platform is killed (not when the machine loses power, which nobody tests here).
+//! A value is written to a temporary file and renamed into place. Writes are therefore atomic and
+//! survive a kill of the emulator. They are not synced, since no test simulates power loss.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,12 +12,13 @@ use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, Result};
 
-/// What the name of a file may have: less than file systems permit, so that a suffix fits.
+/// The maximum length of a file name. It is below the file system's limit, to leave room for a
+/// suffix.
 const NAME_BYTES_MAX: usize = 240;
-/// What no key begins with: what is being written.
+/// The prefix of temporary files. The file name of a key never starts with it.
 const UNFINISHED: &str = "~";
 
-/// A store. Cheap to clone: clones are the same store.
+/// A handle to a key-value store. Clones are cheap and share the same data.
 #[derive(Clone, Debug)]
 pub struct Shelf {
     place: Arc<Place>,
@@ -29,25 +30,26 @@ enum Place {
     Folder { path: PathBuf, written: AtomicU64 },
 }
 
-/// How much a store holds.
+/// The size of a key-value store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Holding {
-    /// The keys.
+    /// The number of keys.
     pub keys: u64,
-    /// The bytes of their values.
+    /// The total size of the values in bytes.
     pub bytes: u64,
 }
 
 impl Shelf {
-    /// A store that is empty, and ends with the process.
+    /// Creates an empty store that is not persisted.
     pub fn in_memory() -> Self {
         Self { place: Arc::new(Place::Memory(Mutex::default())) }
     }
 
-    /// The store in this folder, which is made if it is not there. Processes that share it must all open it before one writes.
+    /// Opens the store in the directory `path`, creating it if needed. This deletes leftover
+    /// temporary files, so processes that share a store must all open it before any of them writes.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Returns any file system error.
     pub fn in_folder(path: &Path) -> Result<Self> {
         let told = || path.display().to_string();
         fs::create_dir_all(path).with_context(told)?;
@@ -60,10 +62,10 @@ impl Shelf {
         Ok(Self { place: Arc::new(Place::Folder { path: path.to_owned(), written: AtomicU64::new(0) }) })
     }
 
-    /// The value of a key, if it has one.
+    /// Returns the value of `key`, or `None` if the key does not exist.
     ///
     /// # Errors
-    /// As the file system says. So with the others.
+    /// Returns any file system error.
     pub fn get(&self, key: &str) -> io::Result<Option<Vec<u8>>> {
         match &*self.place {
             Place::Memory(values) => Ok(values.lock().unwrap().get(key).cloned()),
@@ -71,10 +73,10 @@ impl Shelf {
         }
     }
 
-    /// Stores a value in place of what the key had.
+    /// Sets the value of `key`, replacing any previous value.
     ///
     /// # Errors
-    /// What the key had is still there.
+    /// Returns any file system error. The previous value is then unchanged.
     pub fn set(&self, key: &str, value: Vec<u8>) -> io::Result<()> {
         match &*self.place {
             Place::Memory(values) => {
@@ -91,10 +93,10 @@ impl Shelf {
         }
     }
 
-    /// Removes a key. That it is not there is no error.
+    /// Removes `key`. Removing a missing key succeeds.
     ///
     /// # Errors
-    /// It is still there.
+    /// Returns any file system error.
     pub fn delete(&self, key: &str) -> io::Result<()> {
         match &*self.place {
             Place::Memory(values) => {
@@ -105,10 +107,10 @@ impl Shelf {
         }
     }
 
-    /// All keys, in their order.
+    /// Returns all keys in sorted order.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Returns any file system error.
     pub fn keys(&self) -> io::Result<Vec<String>> {
         match &*self.place {
             Place::Memory(values) => Ok(values.lock().unwrap().keys().cloned().collect()),
@@ -120,10 +122,10 @@ impl Shelf {
         }
     }
 
-    /// How much is there.
+    /// Returns the number of keys and the total size of their values.
     ///
     /// # Errors
-    /// As the file system says.
+    /// Returns any file system error.
     pub fn holding(&self) -> io::Result<Holding> {
         let sizes: Vec<u64> = match &*self.place {
             Place::Memory(values) => values.lock().unwrap().values().map(|value| value.len() as u64).collect(),
@@ -133,13 +135,13 @@ impl Shelf {
     }
 }
 
-/// The keys of a folder and the sizes of their values.
+/// Returns the keys stored in a directory, each with the size of its value in bytes.
 fn files(folder: &Path) -> io::Result<Vec<(String, u64)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let name = entry.file_name();
-        // What is removed meanwhile is not there any more.
+        // Skip a file that was deleted while the directory was being listed.
         let Some(about) = unless_missing(entry.metadata())? else { continue };
         if let Some(key) = name.to_str().and_then(key_of) {
             found.push((key, about.len()));
@@ -156,8 +158,8 @@ fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// The name of a key's file: letters, digits, `-` and `_` as they are, other bytes as `%` and two hex digits, so that
-/// no two keys have one name, and `=` before all, so that the empty key has one as well.
+/// Encodes a key as a unique file name. Bytes other than letters, digits, `-` and `_` are
+/// percent-encoded. The prefix `=` makes the name of the empty key valid.
 fn file_name(key: &str) -> io::Result<String> {
     let mut name = String::from("=");
     for byte in key.bytes() {
@@ -170,7 +172,7 @@ fn file_name(key: &str) -> io::Result<String> {
     (name.len() <= NAME_BYTES_MAX).then_some(name).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, reason()))
 }
 
-/// The key whose file has this name.
+/// Decodes a file name into its key. Returns `None` if the name is not an encoded key.
 fn key_of(name: &str) -> Option<String> {
     let mut bytes = Vec::new();
     let mut rest = name.strip_prefix('=')?.as_bytes();
@@ -222,7 +224,7 @@ mod tests {
     fn in_a_folder_values_outlive_the_platform() {
         let folder = ScratchPath::new("kept");
         check(&Shelf::in_folder(&folder).unwrap());
-        // What a kill left half-written is no key, and is removed.
+        // A temporary file left by a killed process is not listed as a key, and is deleted on open.
         fs::write(folder.join("~17"), "half").unwrap();
         let again = Shelf::in_folder(&folder).unwrap();
         assert_eq!(again.get("A").unwrap(), Some(vec![5; 5]));

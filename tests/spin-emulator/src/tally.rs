@@ -1,4 +1,4 @@
-//! What has been counted since the platform started.
+//! Counters of the emulator's activity since startup, which `GET /stats` reports.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,34 +8,34 @@ use serde::Serialize;
 /// Counters that all instances share.
 #[derive(Debug, Default)]
 pub struct Tally {
-    /// Instances that were made.
+    /// The number of instances started.
     pub started: AtomicU64,
-    /// Instances that are no more, for whatever reason.
+    /// The number of instances dropped, for any reason.
     pub ended: AtomicU64,
-    /// Requests that were given to an instance.
+    /// The number of requests dispatched to an instance.
     pub requests: AtomicU64,
-    /// TCP connections that were allowed and tried.
+    /// The number of outbound TCP connection attempts that were allowed.
     pub connections: AtomicU64,
-    /// What was done to the key-value store.
+    /// The counters of key-value operations.
     pub kv: Mutex<KeyValueTally>,
 }
 
-/// What was done to the key-value store; bytes are those of values.
+/// Counts of successful key-value operations. Byte counts include values but not keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct KeyValueTally {
-    /// Values stored.
+    /// The number of `set` calls.
     pub sets: u64,
-    /// Their bytes.
+    /// The total size of the values written, in bytes.
     pub set_bytes: u64,
-    /// Values asked for, those that were not there included.
+    /// The number of `get` calls, including those for missing keys.
     pub gets: u64,
-    /// Bytes of those that were.
+    /// The total size of the values read, in bytes.
     pub get_bytes: u64,
-    /// Keys removed, those that were not there included.
+    /// The number of `delete` calls, including those for missing keys.
     pub deletes: u64,
 }
 
-/// Adds one.
+/// Increments `counter` by one.
 pub fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }

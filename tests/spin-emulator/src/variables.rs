@@ -1,4 +1,4 @@
-//! Variables of an application, and the templates that are filled with them.
+//! Spin application variables, and their substitution into `{{ name }}` templates.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,10 @@ pub struct Variables {
 }
 
 impl Variables {
-    /// Variables with these values.
+    /// Creates a set of variables from name-value pairs.
     ///
     /// # Errors
-    /// A name is none that Spin takes.
+    /// Fails if a name is not a valid Spin variable name.
     pub fn new(values: impl IntoIterator<Item = (String, String)>) -> Result<Self> {
         let values: BTreeMap<_, _> = values.into_iter().collect();
         for name in values.keys() {
@@ -23,10 +23,10 @@ impl Variables {
         Ok(Self { values })
     }
 
-    /// Puts values in place of each `{{ name }}`.
+    /// Replaces each `{{ name }}` in `template` with the value of that variable.
     ///
     /// # Errors
-    /// Braces are not closed, or name no variable.
+    /// Fails if a placeholder is not closed or names an unknown variable.
     pub fn fill(&self, template: &str) -> Result<String> {
         let mut filled = String::new();
         let mut rest = template;
@@ -44,11 +44,11 @@ impl Variables {
     }
 }
 
-/// Whether Spin takes this for the name of a variable: lower-case letters, digits and single underscores, a letter
-/// first and no underscore last.
+/// Checks that `name` is a valid Spin variable name: lower-case letters, digits and single
+/// underscores, starting with a letter and not ending in an underscore.
 ///
 /// # Errors
-/// It does not, and why.
+/// Returns the rule that the name violates.
 pub fn check_name(name: &str) -> Result<()> {
     let fits = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
     ensure!(

@@ -1,4 +1,4 @@
-//! Runs a platform of functions on this machine, as AWS Lambda is one, to try Dayfly's function and its keeper with.
+//! Runs a local emulation of AWS Lambda, for trying out Dayfly's Lambda function and its keeper.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use dayfly_tests::platform::{Front, Platform, Settings};
 
 /// Functions on this machine, as on AWS Lambda: Invoke API, function URL, frozen environments
 ///
-/// Each execution environment is a process `bootstrap`, stopped (SIGSTOP) between its invocations. It needs the program
-/// `bootstrap` beside this one, or in DAYFLY_BOOTSTRAP. Ctrl-C ends it.
+/// Each execution environment is a process `bootstrap`, stopped (SIGSTOP) between its invocations.
+/// It needs the program `bootstrap` beside this one, or in DAYFLY_BOOTSTRAP. Ctrl-C ends it.
 #[derive(Debug, Parser)]
 #[command(name = "lambda-platform", max_term_width = 100)]
 struct Arguments {
@@ -22,7 +22,8 @@ struct Arguments {
     /// The cluster of the replicas
     #[arg(long, default_value = "local")]
     cluster: String,
-    /// Where it serves the Invoke API, the function's URL (all other paths) and /platform (what was counted)
+    /// Where it serves the Invoke API, the function's URL (all other paths) and /platform (what was
+    /// counted)
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9000")]
     listen: SocketAddr,
     /// The function's name
@@ -72,7 +73,7 @@ fn main() -> Result<()> {
     println!("  keep it:   dayfly keep lambda:{}@local=4 --endpoint-url {url}", arguments.function);
     println!("  use it:    dayfly update gcounter visits increment 1 --url {url}");
     println!("  counted:   curl {url}/platform");
-    tokio().block_on(tokio::signal::ctrl_c()).context("Ctrl-C cannot be waited for")?;
+    tokio().block_on(tokio::signal::ctrl_c()).context("cannot wait for Ctrl-C")?;
     drop(front);
     let standing = platform.standing();
     let (bill, gb_s) = (standing.bill, standing.gb_s);

@@ -1,5 +1,5 @@
-//! Makes a file of operations from a package index, and compares a cluster with what a plain sequential program
-//! computes from the same file.
+//! Generates a file of operations from apt's package index, and checks that a cluster that loaded
+//! the file matches a sequential model.
 
 use std::io::{BufReader, BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -13,7 +13,8 @@ use dayfly_tests::plain::Plain;
 
 /// Real operations for `dayfly load`, from the package index that apt keeps
 ///
-/// Three a package: a counter a section, an orset of packages a maintainer, an lwwregister of the version a package.
+/// Three a package: a counter a section, an orset of packages a maintainer, an lwwregister of the
+/// version a package.
 #[derive(Debug, Parser)]
 #[command(name = "package-index")]
 struct Arguments {

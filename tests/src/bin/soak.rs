@@ -1,5 +1,5 @@
-//! Runs a cluster of all three hosts under load and faults for as long as one likes, and tells what came of it. Started by
-//! `cargo xtask soak`, which brings what it needs.
+//! The soak test binary. It runs a cluster on all three hosts under load and faults, and prints a
+//! report. Start it with `cargo xtask soak`, which provides the broker and the binaries.
 
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -17,8 +17,8 @@ use dayfly_tests::soak::settings::Settings;
 
 /// A cluster of native replicas, functions and applications for Spin under load and faults
 ///
-/// It needs a RabbitMQ, the programs and the packages: `cargo xtask soak` brings them. Ctrl-C ends it with the report.
-/// The exit code is 1 if anything was lost, wrong or growing.
+/// It needs a RabbitMQ, the programs and the packages: `cargo xtask soak` brings them. Ctrl-C ends
+/// it with the report. The exit code is 1 if anything was lost, wrong or growing.
 #[derive(Debug, Parser)]
 #[command(name = "soak", max_term_width = 100)]
 struct Arguments {
@@ -47,7 +47,7 @@ fn main() -> Result<ExitCode> {
     let told = Arc::clone(&stop);
     tokio().spawn(async move {
         if tokio_signal().await.is_ok() {
-            eprintln!("soak: ends early; the last checkpoint takes a while");
+            eprintln!("soak: stopping early; the final checkpoint may take a while");
             told.store(true, Ordering::Relaxed);
         }
     });
@@ -55,12 +55,12 @@ fn main() -> Result<ExitCode> {
     let report = run(&settings, &stop, &mut |progress| tell(progress))?;
     let text = if arguments.json { serde_json::to_string_pretty(&report)? } else { report.to_string() };
     writeln!(std::io::stdout(), "{text}")?;
-    // A run without the faults that it was for proves nothing.
+    // Fail if a fault selected with `--only` never occurred, since the run then did not test it.
     let befell = |kind: &Kind| report.faults.values().any(|counts| counts.contains_key(kind.name));
     let absent: Vec<&str> = arguments.only.iter().filter(|kind| !befell(kind)).map(|kind| kind.name).collect();
     ensure!(
         absent.is_empty() || report.was_ended_early,
-        "there was no {}: take more minutes or another seed, which also decides whether replicas combine their writes",
+        "these faults never occurred: {}. Run for longer or try another seed, which also decides whether a combiner is used",
         absent.join(", ")
     );
     Ok(if report.is_well() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -70,7 +70,7 @@ async fn tokio_signal() -> std::io::Result<()> {
     ::tokio::signal::ctrl_c().await
 }
 
-/// A line about every ten seconds; each minute where nobody watches.
+/// Prints a progress line: about every ten seconds on a terminal, otherwise once a minute.
 fn tell(progress: &Progress) {
     let Progress { second, confirmed, in_doubt, faults, checkpoints, findings } = progress;
     if std::io::stderr().is_terminal() || second % 60 < 10 {

@@ -1,51 +1,49 @@
-//! What invocations cost.
+//! Tracks what AWS would charge for the invocations on the emulated Lambda platform.
 
 use std::time::Duration;
 
 use serde::Serialize;
 
-/// What has been counted since the platform began.
+/// Usage counters since the platform started. An invocation is counted when it finishes.
 ///
-/// AWS bills each invocation from the event until runtime and extensions have nothing left to do (they ask for the next
-/// event, and the environment is frozen), rounded up to a millisecond; to the first one of an environment it adds the
-/// initialisation (since August 2025 for every kind of function). Requests that are throttled cost nothing. The time is
-/// multiplied by the memory that the function was given, used or not.
-///
-/// An invocation is counted once it is over.
+/// AWS bills an invocation from its event until the runtime and all extensions poll for the next
+/// event, rounded up to a millisecond. An environment's first invocation includes its
+/// initialization (for all kinds of functions since August 2025). The time is multiplied by the
+/// configured memory size, whether used or not. Throttled requests are free.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Bill {
-    /// Invocations.
+    /// The number of invocations.
     pub requests: u64,
-    /// Refused, as there were too many at a time.
+    /// The number of invocations rejected because of the concurrency limit.
     pub throttled: u64,
-    /// Invocations that ended with an error, or without an answer.
+    /// The number of invocations that returned an error or no response.
     pub errors: u64,
-    /// Environments that were started.
+    /// The number of environments started.
     pub cold_starts: u64,
-    /// Environments that the platform killed when they were old.
+    /// The number of environments that the platform killed because of their age.
     pub reclaimed: u64,
-    /// Environments that ended by themselves, or were never frozen.
+    /// The number of environments that exited or failed to freeze.
     pub died: u64,
-    /// The time that initialisations took, in milliseconds, each rounded up; contained in `billed_ms`.
+    /// The total initialization time in milliseconds, each rounded up. Included in `billed_ms`.
     pub init_ms: u64,
-    /// What is billed, in milliseconds.
+    /// The total billed duration in milliseconds.
     pub billed_ms: u64,
 }
 
 impl Bill {
-    /// Adds an invocation that took so long, its initialisation (perhaps zero) included.
+    /// Records an invocation. `billed` includes `init`, which is zero for a warm start.
     pub(super) fn add(&mut self, init: Duration, billed: Duration) {
         self.requests += 1;
         self.init_ms += rounded_up_ms(init);
         self.billed_ms += rounded_up_ms(billed);
     }
 
-    /// GiB times seconds, for a function of this memory.
+    /// Returns the billed GiB-seconds for a function with `memory_mib` of memory.
     pub fn gb_s(&self, memory_mib: u32) -> f64 {
         self.billed_ms as f64 / 1e3 * f64::from(memory_mib) / 1_024.0
     }
 
-    /// What has come since then.
+    /// Returns the usage since the earlier snapshot `before`.
     pub fn since(&self, before: &Self) -> Self {
         Self {
             requests: self.requests - before.requests,

@@ -1,4 +1,4 @@
-//! An execution environment of a platform's function.
+//! One execution environment of the emulated Lambda platform, backed by a `bootstrap` process.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -12,16 +12,18 @@ use super::pid::Pid;
 use super::{Refused, Settings};
 use crate::function::{Function, Outcome};
 
-/// AWS gives each environment a log stream of its own, and says so in this variable. By it the process is found.
+/// The variable in which AWS passes an environment's unique log stream name. The emulator uses it
+/// to find the process.
 const STREAM_VARIABLE: &str = "AWS_LAMBDA_LOG_STREAM_NAME";
-/// How often it is looked whether an environment is frozen: what is billed is too much by half of it.
+/// The polling interval while waiting for a freeze. On average, half of it is billed in excess.
 const FREEZE_POLL: Duration = Duration::from_millis(2);
-/// How often it is looked whether one has ended without an answer.
+/// The interval at which an environment is checked for having died without responding.
 const ANSWER_POLL: Duration = Duration::from_millis(50);
-/// How long one may go on after its answer. More than an invocation may take: what is not frozen by then never is.
+/// The timeout for the freeze after a response. It exceeds the invocation time limit, so an
+/// environment that is still running by then will never freeze.
 const FREEZE_PATIENCE: Duration = Duration::from_secs(150);
 
-/// An environment.
+/// A running Lambda execution environment.
 pub struct Environment {
     number: u64,
     name: String,
@@ -31,11 +33,11 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// Starts the one of this number, and waits until it asks for an event; how long that took. Where the function is
-    /// not packaged, the first start of all compiles the component, and that is in its time.
+    /// Starts an environment and waits until it polls for an event. Also returns the initialization
+    /// time. Unless the function is packaged, the first start includes compiling the component.
     ///
     /// # Errors
-    /// It does not come to events.
+    /// Fails if the function does not initialize.
     pub fn start(settings: &Settings, number: u64) -> Result<(Self, Duration)> {
         let name = format!("[$LATEST]{:x}-{:x}-{number}", std::process::id(), dayfly_engine::world::system_now_ms());
         let memory = settings.memory_mib.to_string();
@@ -52,47 +54,47 @@ impl Environment {
         Ok((Self { number, name, function, pid, born }, init))
     }
 
-    /// Its number.
+    /// Returns the environment's sequence number.
     pub fn number(&self) -> u64 {
         self.number
     }
 
-    /// The name of its log stream.
+    /// Returns the environment's log stream name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its process.
+    /// Returns the environment's process id.
     pub fn pid(&self) -> Pid {
         self.pid
     }
 
-    /// When it was started.
+    /// Returns the time at which the environment was started.
     pub fn born(&self) -> Instant {
         self.born
     }
 
-    /// Whether its process has not ended.
+    /// Returns whether the environment's process has not exited.
     pub fn is_alive(&self) -> bool {
         self.pid.state().is_some_and(|state| state != 'Z' && state != 'X')
     }
 
-    /// Hands it an event and waits for the answer, unless it is to be given up.
+    /// Delivers an event and waits for the result, unless `is_cancelled` returns true first.
     ///
     /// # Errors
-    /// There is no answer.
+    /// Fails if the process dies, the wait times out, or the invocation is cancelled.
     pub fn answer(&self, event: Value, is_given_up: impl Fn() -> bool) -> Result<Outcome, Refused> {
         let died = |reason: &dyn std::fmt::Display| Refused::Died(reason.to_string());
         let id = self.function.begin(event).map_err(|error| died(&error))?;
         let (tell, told) = mpsc::channel();
         let (function, awaited) = (Arc::clone(&self.function), id.clone());
-        // It waits for a minute, also for what has died.
+        // `outcome` blocks for a minute even if the process has died, so call it on another thread.
         thread::spawn(move || tell.send(function.outcome(&awaited)));
         loop {
             match told.recv_timeout(ANSWER_POLL) {
                 Ok(outcome) => return outcome.map_err(|error| died(&error)),
-                Err(RecvTimeoutError::Disconnected) => return Err(died(&"nobody waits for it")),
-                // The simulator's waiting now and then oversees an answer. It is there when asked for anew.
+                Err(RecvTimeoutError::Disconnected) => return Err(died(&"the waiting thread exited")),
+                // The simulator's wait occasionally misses a response. A second query finds it.
                 Err(RecvTimeoutError::Timeout) if self.function.is_frozen() => {
                     return self.function.outcome(&id).map_err(|error| died(&error));
                 }
@@ -103,12 +105,13 @@ impl Environment {
         }
     }
 
-    /// Waits until it is frozen; false: it has ended, or is to be given up, or goes on for too long.
+    /// Waits until the environment is frozen. Returns false if it exits, times out or is cancelled.
     pub fn await_frozen(&self, is_given_up: impl Fn() -> bool) -> bool {
         let until = Instant::now() + FREEZE_PATIENCE;
         let mut looked = Instant::now();
         loop {
-            // The simulator says so a moment before it does so.
+            // The simulator reports a freeze just before it stops the process, so check the process
+            // too.
             if self.function.is_frozen() && self.pid.state() == Some('T') {
                 return true;
             }
@@ -122,12 +125,14 @@ impl Environment {
         }
     }
 
-    /// Kills it, as the platform does: without notice, frozen or not.
+    /// Kills the environment without warning, whether or not it is frozen.
     pub fn kill(self) {
         match Arc::into_inner(self.function) {
-            // Killing what has ended is no error; were its end not to be waited for, a process would be left and seen.
+            // Ignore errors, since the process may have exited already. `kill` also reaps it, so
+            // that no zombie remains.
             Some(function) => drop(function.kill()),
-            // Somebody still waits for an answer, and has the process be killed by dropping it; but not now.
+            // Another thread still holds the function while waiting for a response. It would kill
+            // the process only on drop, so send the signal now.
             None => self.pid.kill(),
         }
     }

@@ -1,4 +1,5 @@
-//! The platform over HTTP: AWS's Invoke API, the function's URL, and what has been counted.
+//! The HTTP server of the emulated Lambda platform: the Invoke API, the function URL, and usage
+//! statistics.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,17 +17,17 @@ use super::{Platform, Refused, Shared};
 use crate::function::{Outcome, read_answer, url_event};
 use crate::gateway::{self, BODY_BYTES_MAX, Gateway, respond};
 
-/// Which version of the function ran: there is but one.
+/// The response header that names the executed function version, which is always `$LATEST`.
 const VERSION: (&str, &str) = ("x-amz-executed-version", "$LATEST");
 
-/// A server. Dropping it ends it; the platform goes on.
+/// The platform's HTTP server. Dropping it stops the server but not the platform.
 pub struct Front(Gateway);
 
 impl Front {
-    /// Serves a platform at this address; with port 0 at a free one.
+    /// Serves `platform` on `address`. Port 0 picks a free port.
     ///
     /// # Errors
-    /// The address is taken.
+    /// Fails if the address cannot be bound.
     pub fn listen(platform: &Platform, address: SocketAddr) -> Result<Self> {
         let router = Router::new()
             .route("/2015-03-31/functions/{name}/invocations", post(invoke))
@@ -36,13 +37,13 @@ impl Front {
         Ok(Self(Gateway::listen(router, address)?))
     }
 
-    /// Where it is: `http://HOST:PORT`.
+    /// Returns the server's base URL, `http://HOST:PORT`.
     pub fn url(&self) -> String {
         self.0.url()
     }
 }
 
-/// The Invoke API, as <https://docs.aws.amazon.com/lambda/latest/api/API_Invoke.html> has it.
+/// Implements Lambda's Invoke API: <https://docs.aws.amazon.com/lambda/latest/api/API_Invoke.html>.
 async fn invoke(State(shared): State<Arc<Shared>>, Path(name): Path<String>, request: Request) -> Response {
     if !names(&name, &shared.settings.function) {
         let message = format!("Function not found: {name}");
@@ -79,16 +80,16 @@ async fn invoke(State(shared): State<Arc<Shared>>, Path(name): Path<String>, req
     }
 }
 
-/// Whether this names the function: its name or its ARN, perhaps with `:$LATEST` behind it.
+/// Returns whether `given` is the function's name or ARN, optionally followed by `:$LATEST`.
 fn names(given: &str, function: &str) -> bool {
     let given = given.strip_suffix(":$LATEST").unwrap_or(given);
     let of_arn = given.starts_with("arn:").then(|| given.rsplit_once(":function:")).flatten();
     of_arn.map_or(given, |(_, name)| name) == function
 }
 
-/// The function's URL: all other paths.
+/// Handles all other paths as requests to the function URL.
 async fn by_url(State(shared): State<Arc<Shared>>, request: Request) -> Response {
-    // Headers that are no text are left out, as a JSON event cannot have them.
+    // Headers that are not text are dropped, since a JSON event cannot represent them.
     let Some(request) = gateway::read(request).await else { return too_large() };
     let invoked = blocking(move || shared.invoke(url_event(&request))).await;
     match invoked {
@@ -104,12 +105,12 @@ async fn by_url(State(shared): State<Arc<Shared>>, request: Request) -> Response
     }
 }
 
-/// What has been counted.
+/// Responds with the platform's environments and usage counters.
 async fn standing(State(shared): State<Arc<Shared>>) -> Response {
     respond(200, &[], json!(shared.standing()).to_string())
 }
 
-/// Runs what blocks where that is no harm.
+/// Runs an invocation on the blocking thread pool.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Refused> + Send + 'static) -> Result<T, Refused> {
     let done = tokio::task::spawn_blocking(work).await;
     done.unwrap_or_else(|panic| Err(Refused::Died(panic.to_string())))
@@ -128,7 +129,7 @@ fn throttled() -> Response {
 }
 
 fn closed() -> Response {
-    error(503, "ServiceException", &json!({"Type": "Service", "Message": "the platform ends"}))
+    error(503, "ServiceException", &json!({"Type": "Service", "Message": "the platform is shutting down"}))
 }
 
 fn too_large() -> Response {

@@ -1,5 +1,6 @@
-//! A cluster beside the other, with a large database, without a log, and with nobody who lives on when it ends: only the folders of its
-//! replicas bring it back, which all start at once.
+//! A second cluster in the soak test, which checks recovery from data directories. It holds a large
+//! database and has no broker log. All its replicas stop and restart at once, so no peer survives
+//! to bootstrap from.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,82 +21,88 @@ use crate::client::Client;
 use crate::node::{broker_url, fresh_cluster};
 use crate::process::{Process, program_file};
 
-/// How many keys there are, besides the counter, and how many are written at once.
+/// The number of register keys in the database. They are written in batches of `FILL_BATCH_SIZE`.
 const KEYS: u64 = 40_000;
 const WRITTEN_AT_ONCE: u64 = 1_000;
 const REPLICAS: usize = 3;
-/// So many clients write at once and leave before they have an answer.
+/// The number of concurrent clients that send a write and disconnect before the response.
 const HURRIED: usize = 16;
 const HURRY: Duration = Duration::from_millis(3);
 const VISITS: &str = "/v1/data/gcounter/visits";
-/// So many keys are overwritten together, again and again, until all replicas are killed, after this many milliseconds: from, to.
+/// The number of keys that one batch overwrites repeatedly until the cluster is killed.
+/// `OVERWRITING_MS` is the range of the time until the kill.
 const OVERWRITTEN: u64 = 500;
 const OVERWRITING_MS: (u64, u64) = (500, 4_000);
-/// How often replicas store what they hold, so that they are often killed while they do.
+/// The checkpoint interval in seconds. It is short, so that kills often interrupt a save.
 const SAVE_SECONDS: &str = "0.5";
-/// How long anything may take: the broker may be away for a while.
+/// The timeout for each step. It is long enough to outlast a broker outage.
 const PATIENCE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(100);
 
-/// As what its replicas run.
+/// How the recovery cluster's replicas are run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// As a `dayfly node` each.
+    /// One `dayfly node` process per replica.
     Nodes,
-    /// All in one `dayfly up`.
+    /// All replicas in one `dayfly up` process.
     Up,
 }
 
-/// The cluster.
+/// A cluster that must recover its data from its data directories alone.
 #[derive(Debug)]
 pub struct Archive {
     cluster: String,
     folder: ScratchPath,
     running: Vec<Process>,
-    /// How many visits were counted for certain, and how many perhaps besides.
+    /// The number of increments of the visits counter that are certainly applied, and the number
+    /// that may be applied in addition.
     visits: (u64, u64),
-    /// How often keys were overwritten, and how many of these times were seen after the last crash.
+    /// The number of overwrite batches sent. `seen` is the latest batch that survived the last
+    /// crash.
     overwritten: u64,
     seen: u64,
-    /// What was stored for certain, since all replicas ended in good order: visits, and how often keys were overwritten.
+    /// The visit count and the overwrite batch that the last graceful shutdown is known to have
+    /// saved.
     stored: (u64, u64),
 }
 
 impl Archive {
-    /// One of which nothing runs and nothing is stored.
+    /// Creates a cluster with no running replicas and no data.
     pub fn new() -> Self {
         let cluster = fresh_cluster("archive");
         let folder = ScratchPath::new("archive");
         Self { cluster, folder, running: Vec::new(), visits: (0, 0), overwritten: 0, seen: 0, stored: (0, 0) }
     }
 
-    /// Ends it in good order and starts it again; it has all that it had. One that does not run is made first.
+    /// Shuts the cluster down gracefully, restarts it, and checks that no data was lost. Starts and
+    /// populates the cluster first if it is not running.
     ///
     /// # Errors
-    /// It has not, it does not end well, or it does not come back.
+    /// Fails if data is missing, or if the shutdown or the restart fails.
     pub fn restart(&mut self, way: Way, chance: &mut Chance, diary: &Diary) -> Result<String> {
         if self.running.is_empty() {
             self.running = self.start(Way::Nodes, |_| Ok(()))?;
             self.fill()?;
             self.await_all()?;
-            diary.tell("the archive is filled");
+            diary.tell("the recovery cluster is populated");
         }
         self.visit()?;
-        diary.tell(format!("{HURRIED} clients of the archive have left"));
+        diary.tell(format!("{HURRIED} clients of the recovery cluster disconnected early"));
         self.end()?;
         self.stored = (self.visits.0, self.seen);
-        diary.tell("the archive has ended");
+        diary.tell("the recovery cluster has shut down");
         self.come_back(way, chance, diary)
     }
 
-    /// Kills all of its replicas while they store keys that are overwritten, and starts it again. No key is missing then, and of
-    /// what is overwritten together nothing is there without the rest.
+    /// Kills all replicas while they are saving keys that are being overwritten, then restarts
+    /// them. Checks that no key is missing and that the overwrite batches stayed atomic.
     ///
     /// # Errors
-    /// It is otherwise, or it does not come back.
+    /// Fails if a check or the restart fails.
     pub fn crash(&mut self, way: Way, chance: &mut Chance, diary: &Diary) -> Result<String> {
         if self.running.is_empty() {
-            // Only what was stored is there after a crash.
+            // A crash keeps only saved data, so first save the initial keys with a graceful
+            // restart.
             self.restart(way, chance, diary)?;
         }
         let (low, high) = OVERWRITING_MS;
@@ -104,20 +111,20 @@ impl Archive {
         let url = urls[chance.below(urls.len() as u64) as usize].to_owned();
         while Instant::now() < until {
             self.overwritten += 1;
-            // It may be refused, since the broker may be away.
+            // Ignore failures, since the broker may be down.
             let _ = stock::write(&url, &overwriting(self.overwritten));
         }
         let running = std::mem::take(&mut self.running);
         running.iter().try_for_each(|process| process.signal("KILL"))?;
         drop(running);
-        diary.tell(format!("the archive was killed after keys were overwritten {} times", self.overwritten));
+        diary.tell(format!("the recovery cluster was killed after {} overwrite batches", self.overwritten));
         self.visits = (self.stored.0, self.visits.0 + self.visits.1 - self.stored.0);
         let told = self.come_back(way, chance, diary)?;
         self.seen = self.overwritten_last()?;
         Ok(told)
     }
 
-    /// Starts it again with what is stored.
+    /// Starts the replicas from their data directories, and checks that they recover every key.
     fn come_back(&mut self, way: Way, chance: &mut Chance, diary: &Diary) -> Result<String> {
         let (began, seed) = (Instant::now(), chance.number());
         self.running = self.start(way, |url| {
@@ -125,7 +132,7 @@ impl Archive {
             let denied = stock::ask_newcomer(url, std::iter::repeat_with(|| key(chance.below(KEYS))))?;
             if let Some(Denial { names, status }) = denied {
                 let told = format!(
-                    "just started, it says {} times that a stored key does not exist, first {}; its status: {status}",
+                    "right after starting, it reported {} stored keys as missing, first {}; status: {status}",
                     names.len(),
                     names[0],
                 );
@@ -141,7 +148,8 @@ impl Archive {
         self.running.iter().map(Process::url)
     }
 
-    /// Clients write and leave; then one writes that waits for its answer.
+    /// Increments the visits counter from clients that disconnect early, then from one that waits
+    /// for its response.
     fn visit(&mut self) -> Result<()> {
         let urls: Vec<String> = self.urls().map(str::to_owned).collect();
         thread::scope(|scope| {
@@ -156,24 +164,25 @@ impl Archive {
             let (status, told) = increment(Client::new(&urls[0])?)?;
             match status {
                 200 => break self.visits.0 += 1,
-                // It is applied, and is sent before the replica ends.
+                // The write is applied locally, and the replica publishes it before shutting down.
                 503 if told.contains("\"unconfirmed\"") => break self.visits.0 += 1,
-                _ => ensure!(Instant::now() < until, "after clients have left it answers {status} {told}"),
+                _ => ensure!(Instant::now() < until, "after clients disconnected, a write returns {status} {told}"),
             }
             thread::sleep(POLL);
         }
         Ok(())
     }
 
-    /// When the keys were overwritten that are so together. An error if not all tell the same, or a time before what was stored.
+    /// Returns the number of the overwrite batch that survived the crash. Fails if the keys come
+    /// from different batches, or from a batch older than the last one known to be saved.
     fn overwritten_last(&self) -> Result<u64> {
-        let mut client = Client::new(self.urls().next().context("nobody runs")?)?;
+        let mut client = Client::new(self.urls().next().context("no replica is running")?)?;
         let mut times = BTreeSet::new();
         for number in 0..OVERWRITTEN {
             let (name, data_type) = key(number);
             let answer = client.get(&format!("/v1/data/{}/{name}", data_type.name()))?;
-            ensure!(answer.status == 200, "after a crash {name} is answered with {}", answer.status);
-            let value = answer.value()?.as_u64().with_context(|| format!("{name} is no number"))?;
+            ensure!(answer.status == 200, "after a crash, reading {name} returns {}", answer.status);
+            let value = answer.value()?.as_u64().with_context(|| format!("{name} is not a number"))?;
             ensure!(value % KEYS == number, "after a crash {name} has the value of another key: {value}");
             times.insert(value / KEYS);
         }
@@ -181,7 +190,7 @@ impl Archive {
         match times.first() {
             Some(time) if times.len() == 1 && possible.contains(time) => Ok(*time),
             _ => bail!(
-                "after a crash keys that were overwritten together are of the times {times:?}, not one of {possible:?}"
+                "after a crash, the keys of one batch come from rounds {times:?}; expected one round in {possible:?}"
             ),
         }
     }
@@ -191,12 +200,13 @@ impl Archive {
         running.iter().try_for_each(|process| process.signal("INT"))?;
         for mut process in running {
             let ended = process.wait()?;
-            ensure!(ended.success(), "the archive's {} ended with {ended}", process.url());
+            ensure!(ended.success(), "recovery cluster process {} exited with {ended}", process.url());
         }
         Ok(())
     }
 
-    /// Starts all at once, and does something with each as soon as it answers.
+    /// Starts all replicas concurrently, and calls `on_listening` with each URL as soon as it is
+    /// served.
     fn start(&self, way: Way, greet: impl Fn(&str) -> Result<()> + Sync) -> Result<Vec<Process>> {
         let (broker, replicas) = (broker_url()?, REPLICAS.to_string());
         let usual = ["--json", "--listen", "127.0.0.1:0", "--broker", &broker, "--cluster", &self.cluster];
@@ -227,7 +237,7 @@ impl Archive {
         path.to_str().map(str::to_owned).with_context(|| format!("{} is not UTF-8", path.display()))
     }
 
-    /// The names of replicas that have left folders, and others if these are too few.
+    /// Returns `REPLICAS` replica names, preferring those that already have a data directory.
     fn names(&self) -> Result<Vec<String>> {
         fs::create_dir_all(&self.folder)?;
         let mut names = Vec::new();
@@ -244,20 +254,21 @@ impl Archive {
     }
 
     fn fill(&self) -> Result<()> {
-        let url = self.urls().next().context("nobody runs")?;
+        let url = self.urls().next().context("no replica is running")?;
         for first in (0..KEYS).step_by(WRITTEN_AT_ONCE as usize) {
             let batch: Value = (first..first + WRITTEN_AT_ONCE).map(|number| set(number, number)).collect();
             let until = Instant::now() + PATIENCE;
-            // The same again changes nothing.
+            // The batch is idempotent, so it is safe to retry.
             while let Err(error) = stock::write(url, &batch) {
-                ensure!(Instant::now() < until, "the archive cannot be filled: {error:#}");
+                ensure!(Instant::now() < until, "cannot populate the recovery cluster: {error:#}");
                 thread::sleep(POLL);
             }
         }
         Ok(())
     }
 
-    /// Waits until everyone has everything.
+    /// Waits until all replicas have converged, with every key and a visit count in the expected
+    /// range.
     fn await_all(&self) -> Result<()> {
         let until = Instant::now() + PATIENCE;
         let (least, most) = (self.visits.0, self.visits.0 + self.visits.1);
@@ -272,7 +283,7 @@ impl Archive {
                 return Ok(());
             }
             if Instant::now() >= until {
-                bail!("of {KEYS} keys and {least} to {most} visits there are {told:?}");
+                bail!("expected {KEYS} keys and {least} to {most} visits, found {told:?}");
             }
             thread::sleep(POLL);
         }
@@ -288,7 +299,7 @@ impl Default for Archive {
 impl Drop for Archive {
     fn drop(&mut self) {
         self.running.clear();
-        // What stays behind disturbs nobody.
+        // Leftover files are harmless.
     }
 }
 
@@ -301,16 +312,17 @@ fn set(number: u64, value: u64) -> Value {
     json!({"type": data_type.name(), "key": name, "set": value})
 }
 
-/// What overwrites keys together: values tell the key, and how often this was done.
+/// Builds overwrite batch number `round`. Each value encodes both the round and its key.
 fn overwriting(time: u64) -> Value {
     (0..OVERWRITTEN).map(|number| set(number, time * KEYS + number)).collect()
 }
 
-/// A status, and how many visits are counted there.
+/// Returns a replica's status and its value of the visits counter.
 fn state(url: &str) -> Result<(Value, u64)> {
     let mut client = Client::new(url)?;
     let (status, visits) = (client.get("/v1/status")?, client.get(VISITS)?);
-    let visits = if visits.status == 200 { visits.value()?.as_u64().context("no number of visits")? } else { 0 };
+    let visits =
+        if visits.status == 200 { visits.value()?.as_u64().context("the visit count is not a number")? } else { 0 };
     Ok((status.json()?, visits))
 }
 

@@ -1,4 +1,5 @@
-//! The server on loopback that triggers call. It fails the first calls of most, and keeps all.
+//! The loopback HTTP server that the soak test's triggers call. It records every call, and fails a
+//! configurable number of each trigger's first calls.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -12,64 +13,64 @@ use serde_json::Value;
 
 use crate::gateway::{self, Gateway, respond};
 
-/// A call that has arrived.
+/// A call that the server received from a trigger.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
-    /// The event's `id`.
+    /// The `id` field of the trigger event.
     pub id: Value,
-    /// The header `idempotency-key`.
+    /// The value of the `idempotency-key` header.
     pub key: Option<String>,
-    /// [`Log::ceiling`] at its arrival.
+    /// The value of [`Log::ceiling`] when the call arrived.
     pub ceiling: u64,
-    /// Whether it was answered with 200.
+    /// Whether the server responded with 200.
     pub was_accepted: bool,
 }
 
-/// What has happened since the last checkpoint.
+/// The trigger calls since the last checkpoint, and the data needed to verify them.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
-    /// The most that any replica can have seen of the counter that triggers wait for: all increments that were sent and not
-    /// refused.
+    /// An upper bound on the value that any replica can have seen of the counter that the triggers
+    /// watch. It is the sum of all increments that were sent and not rejected.
     pub ceiling: u64,
-    /// Calls by the name of their trigger.
+    /// The calls received, by trigger name.
     pub calls: BTreeMap<String, Vec<Call>>,
 }
 
-/// The server. Dropping it ends it.
+/// The server that triggers call. Dropping it stops the server.
 pub struct Callee {
     gateway: Gateway,
     log: Arc<Mutex<Log>>,
 }
 
 impl Callee {
-    /// Listens at a free port.
+    /// Starts the server on a free loopback port.
     ///
     /// # Errors
-    /// There is none.
+    /// Fails if no port can be bound.
     pub fn listen() -> Result<Self> {
         let log = Arc::default();
         let router = Router::new().fallback(answer).with_state(Arc::clone(&log));
         Ok(Self { gateway: Gateway::listen(router, (Ipv4Addr::LOCALHOST, 0).into())?, log })
     }
 
-    /// Where it listens, as the setting `trigger-hosts` takes it.
+    /// Returns the server's `HOST:PORT`, for use in the `trigger-hosts` setting.
     pub fn address(&self) -> String {
         self.gateway.url().trim_start_matches("http://").to_owned()
     }
 
-    /// The URL for a trigger whose first calls are to fail, so many of them.
+    /// Returns a trigger URL at which the first `failures` calls get status 500.
     pub fn url(&self, failures: u64) -> String {
         format!("{}/{failures}", self.gateway.url())
     }
 
-    /// What has happened.
+    /// Locks and returns the record of calls.
     pub fn log(&self) -> MutexGuard<'_, Log> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 async fn answer(State(log): State<Arc<Mutex<Log>>>, request: Request) -> Response {
-    // The caller may be killed in the midst of its body.
+    // The calling replica may be killed while it is sending the body.
     let Some(request) = gateway::read(request).await else { return respond(400, &[], "") };
     let event: Value = serde_json::from_slice(&request.body).unwrap_or_default();
     let key = request.headers.into_iter().find(|(name, _)| name == "idempotency-key").map(|(_, key)| key);

@@ -1,9 +1,10 @@
-//! Cases: short scripts that combine TTLs, retries, deletion, views and triggers, each on a key of
-//! its own. They run next to the main load and under the same faults.
+//! Cases are short scripts that combine TTLs, retries, deletion, views and triggers, each on a
+//! separate key. They run alongside the main load and under the same faults.
 //!
-//! `ttl.rs` and `retry.rs` are the scripts, and `client.rs` sends their requests. `item.rs` and
-//! `model.rs` compute the expected values from docs/reference/guarantees.md. A case checks responses while it
-//! runs and leaves a `Record`, which the next checkpoint compares with every host.
+//! `ttl.rs` and `retry.rs` contain the scripts, and `client.rs` sends their requests. `item.rs` and
+//! `model.rs` compute the expected values from docs/reference/guarantees.md. A case checks
+//! responses while it runs and leaves a `CaseRecord`, which the next checkpoint compares with every
+//! host.
 
 mod client;
 mod item;
@@ -30,25 +31,26 @@ use super::stock;
 use super::timeline::Span;
 use crate::chance::Chance;
 
-/// The most idempotency keys that a run uses. Replicas keep each for a day, so an unlimited number
-/// would be reported as growth.
+/// The maximum number of idempotency keys per run. Replicas keep each key for a day, so an
+/// unlimited number would be reported as a leak.
 const KEYS_MAX: u32 = 2_000;
-/// The shortest pause between two cases of one client.
+/// The minimum pause between two cases of one client.
 const PAUSE: Duration = Duration::from_millis(250);
-/// A bound on the entries that one attempt leaves behind: its key, and its cancellation.
+/// The maximum number of entries that one write attempt leaves in the store: one for its
+/// idempotency key, and one that cancels it as a duplicate.
 const ENTRIES_PER_ATTEMPT: u64 = 2;
 
-/// The scripts that a client runs.
+/// The family of scripts that a client runs.
 #[derive(Clone, Copy, Debug)]
 pub enum Family {
-    /// Sliding TTLs and fixed windows.
+    /// Scripts with sliding TTLs and fixed windows.
     Ttl,
-    /// Writes with an idempotency key.
+    /// Scripts that retry writes with an idempotency key.
     Retry,
 }
 
 impl Family {
-    /// The pause between two cases, if `clients` clients of this family run for `duration`.
+    /// Returns the pause between two cases, if `clients` clients of this family run for `duration`.
     pub fn pause(self, clients: u32, duration: Duration) -> Duration {
         match self {
             Self::Ttl => PAUSE,
@@ -64,8 +66,8 @@ impl Family {
     }
 }
 
-/// The prefix of all keys and triggers of a generation's cases. It differs from that of the main
-/// load, whose views must not include these keys.
+/// Returns the name prefix for the keys and triggers of a generation's cases. It differs from the
+/// prefix of the main load, whose views must not include these keys.
 pub fn prefix(generation: u64) -> String {
     format!("case.g{generation}.")
 }
@@ -82,21 +84,21 @@ pub fn define_view(url: &str, generation: u64) -> Result<()> {
     stock::send(url, "PUT", &view_path(generation), &json!({"from": {"prefix": prefix(generation)}}))
 }
 
-/// What a case expects of its key.
+/// The expected state of a case's key, which is verified at the next checkpoint.
 #[derive(Clone, Debug)]
 struct Record {
     item: Item,
     /// The states that the item may be in. Empty if the guarantees do not determine it.
     states: Vec<State>,
-    /// The time in which a wrong clock could change the result, if the case has a short TTL.
+    /// The interval in which a wrong clock could change the result. `None` unless the TTL is short.
     clock_span: Option<Span>,
-    /// How often the case's trigger must write, if it has one.
+    /// The number of times that the case's trigger must write, or `None` if it has no trigger.
     trigger_writes: Option<u64>,
-    /// For each extension, the time from sending it to the deadline that it replaced.
+    /// For each TTL extension, the interval from sending it to the deadline that it replaced.
     extensions: Vec<Span>,
-    /// A confirmed write with an idempotency key, and when it was confirmed.
+    /// A confirmed write with an idempotency key, and its confirmation time in Unix milliseconds.
     keyed_write: Option<(Request, u64)>,
-    /// The writes and their outcomes, for the report.
+    /// One line per write and its outcome, printed if the case fails.
     history: Vec<String>,
 }
 
@@ -114,10 +116,10 @@ impl Record {
     }
 }
 
-/// The results of all cases.
+/// Runs cases and collects their results.
 #[derive(Debug, Default)]
 pub struct Cases {
-    /// Each running case holds it shared, and a checkpoint holds it exclusively.
+    /// Running cases hold the read lock. A checkpoint takes the write lock to pause them.
     running: RwLock<()>,
     results: Mutex<Results>,
 }
@@ -125,11 +127,11 @@ pub struct Cases {
 #[derive(Debug, Default)]
 struct Results {
     started: u64,
-    /// The cases since the last checkpoint.
+    /// The records of the cases that have finished since the last checkpoint.
     records: Vec<Record>,
-    /// Keyed writes of the previous generation, whose keys have been deleted since.
+    /// The previous generation's writes with idempotency keys. Their data has since been deleted.
     earlier_writes: Vec<(Request, u64)>,
-    /// Requests that may have stored an idempotency key.
+    /// The number of requests that may have stored an idempotency key.
     attempts: u64,
     situations: Counts,
     by_type: Tally,
@@ -164,12 +166,12 @@ impl Cases {
         }
     }
 
-    /// Waits for the running cases, and starts no more until the guard is dropped.
+    /// Waits for the running cases to finish, and blocks new ones until the guard is dropped.
     pub fn suspend(&self) -> RwLockWriteGuard<'_, ()> {
         self.running.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Forgets the cases of the generation that has ended.
+    /// Discards the finished generation's records, keeping only its writes with idempotency keys.
     pub fn next_generation(&self) {
         let mut results = self.results();
         let records = std::mem::take(&mut results.records);
@@ -181,13 +183,13 @@ impl Cases {
         self.results().situations.add(situation, 1);
     }
 
-    /// How often each situation occurred, and the number of cases by type and family.
+    /// Returns how often each situation occurred, and the number of cases by type and family.
     pub fn counts(&self) -> (Counts, Tally) {
         let results = self.results();
         (results.situations.clone(), results.by_type.clone())
     }
 
-    /// The most entries that the cases' idempotency keys can take in a store.
+    /// Returns the maximum number of store entries that the cases' idempotency keys can occupy.
     pub fn idempotency_entries(&self) -> u64 {
         ENTRIES_PER_ATTEMPT * self.results().attempts
     }

@@ -1,4 +1,5 @@
-//! When nothing is asked any more and nobody is away: waits until all agree, reads everything, and begins anew.
+//! A soak test checkpoint: with load and faults paused, waits for the replicas to converge,
+//! verifies all data against the oracles, and deletes it for the next round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
@@ -22,37 +23,37 @@ use crate::plain::list_keys;
 use crate::simulation::client::{get_request, read_request};
 use crate::status::Status;
 
-/// How long all may take to agree on a busy machine.
+/// The timeout for convergence, which allows for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(180);
-/// How long one request is repeated.
+/// How long a single request is retried.
 const REQUEST_PATIENCE: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(100);
-/// How long expired items may stay in memory: 20 s, plus a retention after a start from stored
+/// How long expired items may stay in memory: 20 s, plus the retention after a restart from saved
 /// state, plus a margin for a busy machine.
 const FREE_TIMEOUT: Duration = Duration::from_secs(120);
-/// How many lanes are read from functions, each of which takes one request and is then busy for a while. That all others
-/// are the same there follows from the equal roots.
+/// The number of lanes (sequential workloads) verified on Lambda, where every request is slow.
+/// Equal state digests imply that the other lanes match too.
 const LANES_OF_FUNCTIONS: usize = 8;
-/// For how many seconds functions are woken to tell their roots.
+/// How long functions are woken for when collecting their state digests, in seconds.
 const WAKE_SECONDS: u64 = 3;
-/// How many keys are deleted at once.
+/// The number of keys deleted per batch.
 const DELETED_AT_ONCE: usize = 50;
-/// The kinds of definitions, in the order of their deletion.
+/// The kinds of definitions, in the order in which they are deleted.
 const DEFINED: [&str; 2] = ["trigger", "view"];
 
-/// What all have agreed on.
+/// The state on which all replicas have converged.
 #[derive(Clone, Debug)]
 pub struct Agreed {
-    /// The root.
+    /// The common state digest.
     pub root: String,
-    /// How many replicas have it.
+    /// The number of replicas that reported the digest.
     pub replicas: usize,
 }
 
-/// Waits until all replicas are complete and have the same root.
+/// Waits until all replicas have bootstrapped and report the same state digest.
 ///
 /// # Errors
-/// They do not come to agree, and what they say instead.
+/// Fails on timeout, with the digests that the replicas reported.
 pub fn settle(fleet: &Fleet) -> Result<Agreed> {
     let until = Instant::now() + PATIENCE;
     loop {
@@ -64,16 +65,16 @@ pub fn settle(fleet: &Fleet) -> Result<Agreed> {
                     let root = equal.into_iter().next().unwrap_or_default().to_owned();
                     return Ok(Agreed { root, replicas: roots.len() });
                 }
-                format!("{} wanted: {roots:?}", fleet.wanted())
+                format!("expected {} replicas: {roots:?}", fleet.wanted())
             }
             Err(error) => format!("{error:#}"),
         };
-        ensure!(Instant::now() < until, "not within {PATIENCE:?}: {reason}");
+        ensure!(Instant::now() < until, "no convergence within {PATIENCE:?}: {reason}");
         thread::sleep(POLL);
     }
 }
 
-/// The roots of all, and whether each has nothing left to do, by their names.
+/// Returns each replica's state digest and whether it has no pending work, by replica name.
 fn roots(fleet: &Fleet) -> Result<BTreeMap<String, (String, bool)>> {
     let mut roots = BTreeMap::new();
     let (natives, spins) = fleet.sizes();
@@ -89,20 +90,20 @@ fn roots(fleet: &Fleet) -> Result<BTreeMap<String, (String, bool)>> {
         roots.insert(text("replica")?, (text("root")?, line["complete"] == true));
     }
     for slot in 0..natives {
-        let status: Status = fleet.native(slot).node.as_ref().context("a node that is not there")?.status()?;
+        let status: Status = fleet.native(slot).node.as_ref().context("a node is not running")?.status()?;
         roots.insert(status.name.clone(), (status.root.clone(), status.is_done()));
     }
     Ok(roots)
 }
 
-/// What an application's instance says last while it is kept awake for a second.
+/// Keeps a Spin instance awake for one second, and returns the last status line that it streamed.
 fn last_line(fleet: &Fleet, slot: usize) -> Result<Value> {
     let place = fleet.spin(slot);
-    let application = place.application.as_ref().context("an application that is not there")?;
-    application.linger(1)?.pop().context("it tells nothing")
+    let application = place.application.as_ref().context("a Spin application is not running")?;
+    application.linger(1)?.pop().context("the linger response is empty")
 }
 
-/// Asks again until a replica that has the whole database answers.
+/// Sends a request, retrying until a fully bootstrapped replica responds without a server error.
 pub(super) fn ask(fleet: &Fleet, target: &Target, request: &Request) -> Result<Answer> {
     let until = Instant::now() + REQUEST_PATIENCE;
     loop {
@@ -131,7 +132,7 @@ fn listed(fleet: &Fleet, target: &Target) -> Result<BTreeSet<Key>> {
     keys.into_iter().map(key).collect()
 }
 
-/// All definitions of a kind, `view` or `trigger`, by their names.
+/// Returns all view or trigger definitions by name. `kind` is `view` or `trigger`.
 pub(super) fn definitions(fleet: &Fleet, target: &Target, kind: &str) -> Result<BTreeMap<String, Value>> {
     let request = Request { query: "limit=1000".into(), ..get_request(&format!("/v1/{kind}s")) };
     let told = ask(fleet, target, &request)?.json()?;
@@ -151,29 +152,31 @@ fn read(fleet: &Fleet, target: &Target, keys: impl IntoIterator<Item = Key>) -> 
     Ok(reading)
 }
 
-/// The last writes of a round: sells off the bounded counters, and waits for the triggers. All must agree before.
+/// Makes the last writes of a round: sells out the bounded counters, retries the cases' writes, and
+/// waits for the triggers. The replicas must have converged.
 ///
 /// # Errors
-/// A replica does not answer.
+/// Fails if a replica does not respond.
 pub fn conclude(fleet: &Fleet, chance: &mut Chance, counts: &mut Counts) -> Result<()> {
     fleet.shop.sell_off(fleet, chance, counts)?;
     fleet.cases.conclude(fleet, chance)?;
-    triggers::await_done(fleet, &fleet.pick(Host::Native, chance).context("there is no node to ask")?)
+    triggers::await_done(fleet, &fleet.pick(Host::Native, chance).context("no node is available")?)
 }
 
-/// What was compared.
+/// The amount of data that a checkpoint verified.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Compared {
-    /// Keys that were read.
+    /// The number of keys read.
     pub keys: usize,
-    /// Lanes whose state was compared.
+    /// The number of lanes verified.
     pub lanes: usize,
 }
 
-/// Compares what is there, at one replica of each host, with what may be. All must agree by then.
+/// Verifies the data at one replica of each host against the oracles. The replicas must have
+/// converged.
 ///
 /// # Errors
-/// A replica does not answer.
+/// Fails if a replica does not respond.
 pub fn compare(
     fleet: &Fleet,
     sessions: &[&Session],
@@ -185,7 +188,7 @@ pub fn compare(
     let mut findings = Vec::new();
     let ledgers: Vec<_> = sessions.iter().map(|session| &session.ledger).collect();
     for host in Host::ALL {
-        let target = fleet.pick(host, chance).with_context(|| format!("there is no {} to ask", host.name()))?;
+        let target = fleet.pick(host, chance).with_context(|| format!("no {} replica is available", host.name()))?;
         let mut lanes: Vec<&Lane> = sessions.iter().flat_map(|session| &session.lanes).collect();
         if host == Host::Lambda {
             chance.shuffle(&mut lanes);
@@ -216,12 +219,12 @@ pub fn compare(
     Ok((compared, merged(findings)))
 }
 
-/// The names of the keys that purchases and triggers write.
+/// Returns the names of the keys that purchases and triggers write.
 fn of_programs(generation: u64) -> impl Iterator<Item = String> {
     shop::keys(generation).chain(triggers::keys(generation)).map(|(name, _)| name)
 }
 
-/// Compares bounded counters, triggers and views with a reading of all keys that were written.
+/// Verifies bounded counters, triggers and views, given the values of all written keys.
 fn compare_programs(
     fleet: &Fleet,
     target: &Target,
@@ -238,7 +241,7 @@ fn compare_programs(
     Ok(findings.chain(views::check(fleet, reading, counts, second)?).collect())
 }
 
-/// What was found alike at several hosts, once.
+/// Merges identical findings from different hosts into one that lists all locations.
 fn merged(findings: Vec<Finding>) -> Vec<Finding> {
     let mut merged: Vec<Finding> = Vec::new();
     for finding in findings {
@@ -253,7 +256,7 @@ fn merged(findings: Vec<Finding>) -> Vec<Finding> {
     merged
 }
 
-/// Keys of which no client that is there now knows: what was deleted before, above all.
+/// Reports keys that no workload of this generation wrote, such as deleted keys that reappeared.
 fn strangers(listed: &BTreeSet<Key>, sessions: &[&Session], fleet: &Fleet) -> Vec<Finding> {
     let generation = fleet.generation();
     let known: BTreeSet<String> = sessions
@@ -267,21 +270,23 @@ fn strangers(listed: &BTreeSet<Key>, sessions: &[&Session], fleet: &Fleet) -> Ve
         .chain(fleet.cases.names())
         .collect();
     let strangers = listed.iter().filter(|(name, _)| !known.contains(name));
-    let told = || "it is there, and nobody has written it since all was deleted".to_owned();
+    let told = || "the key exists, but was not written since the last deletion".to_owned();
     strangers.map(|key| Finding::of_key(Kind::Resurrected, key, told())).collect()
 }
 
 fn lost_stock(listed: &BTreeSet<Key>, generation: u64) -> impl Iterator<Item = Finding> {
     let lost = stock::keys(generation).filter(|key| !listed.contains(key));
-    lost.map(|key| Finding::of_key(Kind::Lost, &key, "it was there from the beginning".to_owned()))
+    lost.map(|key| {
+        Finding::of_key(Kind::Lost, &key, "the key was written at the start of the round and is missing".to_owned())
+    })
 }
 
-/// Deletes all triggers, views and keys, waits until all know that, and demands that nothing is left anywhere.
+/// Deletes all triggers, views and keys, waits for convergence, and reports any that remain.
 ///
 /// # Errors
-/// A replica does not answer, or they do not agree.
+/// Fails if a replica does not respond or the replicas do not converge.
 pub fn clear(fleet: &Fleet, chance: &mut Chance, counts: &Counts, second: u64) -> Result<Vec<Finding>> {
-    let target = fleet.pick(Host::Native, chance).context("there is no node to ask")?;
+    let target = fleet.pick(Host::Native, chance).context("no node is available")?;
     for kind in DEFINED {
         for name in definitions(fleet, &target, kind)?.keys() {
             let request = Request { method: "DELETE".into(), ..get_request(&format!("/v1/{kind}s/{name}")) };
@@ -295,10 +300,10 @@ pub fn clear(fleet: &Fleet, chance: &mut Chance, counts: &Counts, second: u64) -
     settle(fleet)?;
     let mut findings = Vec::new();
     for host in Host::ALL {
-        let target = fleet.pick(host, chance).with_context(|| format!("there is no {} to ask", host.name()))?;
+        let target = fleet.pick(host, chance).with_context(|| format!("no {} replica is available", host.name()))?;
         let left = listed(fleet, &target)?;
         let at = format!("{:?}", target.place());
-        let told = || "it is there after it was deleted".to_owned();
+        let told = || "still exists after its deletion".to_owned();
         let mut left: Vec<_> = left.iter().map(|key| Finding::of_key(Kind::Resurrected, key, told())).collect();
         for kind in DEFINED {
             let names = definitions(fleet, &target, kind)?.into_keys();
@@ -306,12 +311,13 @@ pub fn clear(fleet: &Fleet, chance: &mut Chance, counts: &Counts, second: u64) -
         }
         findings.extend(left.into_iter().map(|finding| finding.found(&at, second)));
     }
-    // The idempotency key of a trigger's write stays for a day; one more if a second replica wrote, and was corrected.
+    // The idempotency key of a trigger's write is kept for a day. Allow a second entry per trigger,
+    // in case another replica also wrote and the duplicate was cancelled.
     let kept = 2 * counts.of(triggers::WRITTEN) + fleet.cases.idempotency_entries();
     let until = Instant::now() + FREE_TIMEOUT;
     let (natives, _) = fleet.sizes();
     for slot in 0..natives {
-        let read_status = || fleet.native(slot).node.as_ref().context("a node that is not there")?.status();
+        let read_status = || fleet.native(slot).node.as_ref().context("a node is not running")?.status();
         let has_leftovers = |status: &Status| status.entries > status.folding.entries + kept;
         let mut status = read_status()?;
         while has_leftovers(&status) && Instant::now() < until {
@@ -319,7 +325,8 @@ pub fn clear(fleet: &Fleet, chance: &mut Chance, counts: &Counts, second: u64) -
             status = read_status()?;
         }
         if has_leftovers(&status) {
-            let told = format!("{} entries are live though no key is there", status.entries - status.folding.entries);
+            let told =
+                format!("{} entries remain although all keys are deleted", status.entries - status.folding.entries);
             let at = String::new();
             findings.push(Finding { kind: Kind::Resurrected, about: status.name, told, at, second });
         }
@@ -339,20 +346,20 @@ fn delete(fleet: &Fleet, target: &Target, keys: &[Key]) -> Result<()> {
     let answer = ask(fleet, target, &request)?;
     match answer.status {
         200 => Ok(()),
-        // What they held does not fit one frame.
+        // The deletions do not fit in one frame, so split the batch.
         413 if keys.len() > 1 => {
             let (left, right) = keys.split_at(keys.len() / 2);
             delete(fleet, target, left)?;
             delete(fleet, target, right)
         }
-        status => bail!("a deletion is answered {status} {}", String::from_utf8_lossy(&answer.body)),
+        status => bail!("a deletion returned {status} {}", String::from_utf8_lossy(&answer.body)),
     }
 }
 
-/// The hashes of the component that each host tells, and how many replicas told them.
+/// Returns the number of replicas by host and by the component hash that they report.
 ///
 /// # Errors
-/// A replica does not tell.
+/// Fails if a replica does not report its status.
 pub fn components(fleet: &Fleet) -> Result<BTreeMap<String, BTreeMap<String, usize>>> {
     let mut components: BTreeMap<String, BTreeMap<String, usize>> = BTreeMap::new();
     for status in fleet.statuses()? {

@@ -1,4 +1,5 @@
-//! A client: it writes lanes and into the crowd, buys, reads its own writes elsewhere, and remembers how everything ended.
+//! A soak test client. It makes sequential writes (lanes), concurrent writes (the crowd) and
+//! purchases, reads its writes back at other replicas, and records every outcome.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -22,7 +23,8 @@ use crate::simulation::client::read_request;
 use crate::simulation::drawn::{deed, pick};
 use crate::simulation::types::{Deed, Operation};
 
-/// The types of the keys in lanes. Not `ivar`: whether it refuses a value depends on one whose fate may be unknown.
+/// The data types that lanes write. `ivar` is excluded, because whether it accepts a value depends
+/// on an earlier write whose outcome may be unknown.
 const WRITTEN: [DataType; 12] = {
     let mut types = [DataType::Map; 12];
     let mut at = 0;
@@ -33,49 +35,51 @@ const WRITTEN: [DataType; 12] = {
     types
 };
 
-/// How long a read that does not show what it must is repeated, to tell what comes late from what never comes.
+/// How long a read that misses the client's write is retried, to distinguish a late write from a
+/// lost one.
 const LATE: Duration = Duration::from_secs(10);
 const LATE_PAUSE: Duration = Duration::from_millis(200);
-/// How long a client in a hurry waits for an answer, in milliseconds: so long and less.
+/// The maximum time in milliseconds that a client waits for a response during the `hurry` fault.
 const HURRY_MS: u64 = 12;
-/// How many purchases from one counter are made at the same moment, so that they compete for its last rights.
+/// The number of concurrent purchases from one counter, which compete for its last rights.
 const BUYERS: usize = 3;
 
-/// Keys have other names after each checkpoint.
+/// The number of the first generation. Key names include the generation, which increases at each
+/// checkpoint.
 pub const FIRST_GENERATION: u64 = 1;
 
-/// How many of what ended how.
+/// Counts of requests, by kind and then by outcome.
 pub type Tally = BTreeMap<&'static str, BTreeMap<&'static str, u64>>;
 
-/// One more of that kind which ended so.
+/// Counts one request of `kind` with the given outcome.
 pub fn count(tally: &mut Tally, kind: &'static str, ended: &'static str) {
     *tally.entry(kind).or_default().entry(ended).or_default() += 1;
 }
 
-/// All that one client knows.
+/// The state and history of one soak test client.
 pub struct Session {
     number: usize,
     chance: Chance,
     begun: Instant,
     generation: u64,
-    /// What it wrote one after the other since the last checkpoint.
+    /// The client's sequential writes since the last checkpoint.
     pub lanes: Vec<Lane>,
-    /// What it wrote among others since then.
+    /// The client's writes to the shared keys since the last checkpoint.
     pub ledger: Ledger,
-    /// Writes by their type, those of several operations as batches.
+    /// Write outcomes by data type. A write with several operations counts as a batch.
     pub writes: Tally,
-    /// The same writes by the host that was asked.
+    /// Write outcomes by the host that received the request.
     pub by_host: Tally,
-    /// Those of them that were purchases, by the host that was asked.
+    /// Purchase outcomes by the host that received the request.
     pub purchases: Tally,
-    /// Reads by what they were to show.
+    /// Read outcomes by the property that the read checked.
     pub reads: Tally,
-    /// What was not as it must be.
+    /// The violations that this client has detected.
     pub findings: Vec<Finding>,
 }
 
 impl Session {
-    /// A client that has done nothing, in a run that began then.
+    /// Creates client `number` for a run that started at `begun`.
     pub fn new(number: usize, seed: u64, begun: Instant) -> Self {
         Self {
             number,
@@ -92,20 +96,20 @@ impl Session {
         }
     }
 
-    /// Begins anew with other keys.
+    /// Starts a new generation of keys and forgets the writes to the old ones.
     pub fn begin(&mut self, generation: u64) {
         self.generation = generation;
         self.lanes.clear();
         self.ledger = Ledger::new(generation, self.number);
     }
 
-    /// How long to wait before the next request.
+    /// Returns a random delay before the next request, between 0.5 and 1.5 times `mean`.
     pub fn pause(&mut self, usual: Duration) -> Duration {
         let usual = usual.as_micros() as u64;
         Duration::from_micros(usual / 2 + self.chance.below(usual.max(1)))
     }
 
-    /// Makes one request; whether it was served.
+    /// Performs one random action. Returns whether the cluster served it.
     pub fn act(&mut self, fleet: &Fleet) -> bool {
         let draw = self.chance.below(100);
         let Some(target) = self.target(fleet) else { return false };
@@ -129,7 +133,7 @@ impl Session {
         fleet.pick(host, &mut self.chance)
     }
 
-    /// Buys from one counter here and at other replicas at once.
+    /// Buys from one bounded counter concurrently at `first` and at other random replicas.
     fn buy(&mut self, fleet: &Fleet, first: Target) -> bool {
         let counter = fleet.shop.draw(&mut self.chance);
         let targets: Vec<Target> = (1..BUYERS).filter_map(|_| self.target(fleet)).chain([first]).collect();
@@ -142,7 +146,7 @@ impl Session {
             };
             let mut was_served = false;
             for (target, order, buyer) in targets.iter().map(begin).collect::<Vec<_>>() {
-                let (answer, request) = buyer.join().expect("asking does not panic");
+                let (answer, request) = buyer.join().expect("the request does not panic");
                 let code = answer.as_ref().ok().and_then(|answer| answer.code().ok());
                 let refusal = ["insufficient", "no_rights"].into_iter().find(|it| code.as_deref() == Some(it));
                 let made = self.ended(target, &request, "purchase", at_ms, answer);
@@ -168,14 +172,14 @@ impl Session {
             [Operation { data_type, .. }] => data_type.name(),
             _ => "batch",
         };
-        let lane = self.lanes.last().expect("there is one by now");
+        let lane = self.lanes.last().expect("a lane was added above");
         let mut request = lane.request(&operations);
         if self.chance.below(2) == 0 {
             request.headers.push(("prefer".to_owned(), "return=minimal".to_owned()));
         }
         let made = self.write(fleet, target, &request, kind);
         let was_served = matches!(made.outcome, Outcome::Confirmed { .. });
-        self.lanes.last_mut().expect("there is one by now").ended(operations, made);
+        self.lanes.last_mut().expect("a lane was added above").ended(operations, made);
         was_served
     }
 
@@ -192,7 +196,7 @@ impl Session {
         let draft = self.ledger.draw(&mut self.chance);
         let request = self.ledger.request(&draft);
         fleet.callee.log().ceiling += draft.count();
-        let made = self.write(fleet, target, &request, "batch among others");
+        let made = self.write(fleet, target, &request, "concurrent batch");
         if matches!(made.outcome, Outcome::Refused | Outcome::Crowded) {
             fleet.callee.log().ceiling -= draft.count();
         }
@@ -207,7 +211,7 @@ impl Session {
         self.ended(target, request, kind, at_ms, answer)
     }
 
-    /// How long it waits for the answer to a write.
+    /// Returns the timeout for the next write, which is very short during the `hurry` fault.
     fn patience(&mut self, fleet: &Fleet) -> Duration {
         let is_in_a_hurry = fleet.are_clients_in_a_hurry.load(Ordering::Relaxed);
         if is_in_a_hurry { Duration::from_millis(1 + self.chance.below(HURRY_MS)) } else { PATIENCE }
@@ -245,29 +249,29 @@ impl Session {
         self.findings.push(finding.found(&format!("{:?}", target.place()), self.begun.elapsed().as_secs()));
     }
 
-    /// Reads a key of the lane that is being written, and demands what was confirmed.
+    /// Reads a key of the current lane, and checks that it reflects all confirmed writes.
     fn read_own_lane(&mut self, fleet: &Fleet, target: &Target) -> bool {
         let data_type = pick(&mut self.chance, &WRITTEN);
         let Some(lane) = self.lanes.last().filter(|lane| lane.is_open()) else { return true };
         let Some(token) = lane.token().map(str::to_owned) else { return true };
         let (key, expected) = ((lane.name().to_owned(), data_type), lane.value(data_type));
-        self.read_own(fleet, target, "own writes, one after the other", &key, &token, |value| {
-            (value == expected.as_ref()).then_some(()).ok_or_else(|| format!("in place of {expected:?}"))
+        self.read_own(fleet, target, "own sequential writes", &key, &token, |value| {
+            (value == expected.as_ref()).then_some(()).ok_or_else(|| format!("instead of {expected:?}"))
         })
     }
 
-    /// Reads the set of its marks, and demands the last one.
+    /// Reads the client's marker set, and checks that it contains the last confirmed marker.
     fn read_own_mark(&mut self, fleet: &Fleet, target: &Target) -> bool {
         let Some((mark, token)) = self.ledger.last().map(|(mark, token)| (mark, token.to_owned())) else { return true };
         let key = (self.ledger.marks_name(), DataType::GSet);
-        self.read_own(fleet, target, "own writes among others", &key, &token, |value| {
+        self.read_own(fleet, target, "own concurrent writes", &key, &token, |value| {
             let is_there = value.and_then(Value::as_array).is_some_and(|marks| marks.iter().any(|it| *it == *mark));
             is_there.then_some(()).ok_or_else(|| format!("without {mark}"))
         })
     }
 
-    /// Reads a key with `dayfly-after`. What does not show what it must is read again for a while: what comes late is told
-    /// apart from what does not come.
+    /// Reads a key with `dayfly-after` and checks the value with `shows`. A failing read is retried
+    /// for a while, so that the finding can say whether the write was late or lost.
     fn read_own(
         &mut self,
         fleet: &Fleet,
@@ -284,7 +288,7 @@ impl Session {
         loop {
             let answer = fleet.ask(target, &request);
             let ended = match answer {
-                Err(_) => "unanswered",
+                Err(_) => "no response",
                 Ok(answer) if answer.status >= 500 => "not yet",
                 Ok(answer) => {
                     let value = answer.value().ok();
@@ -310,36 +314,41 @@ impl Session {
                 let finding = Finding::of_key(Kind::UnseenOwnWrite, key, format!("{first}; then {ended}"));
                 self.findings.push(finding.found(&format!("{:?}", target.place()), self.begun.elapsed().as_secs()));
             }
-            return !matches!(ended, "unanswered" | "not yet");
+            return !matches!(ended, "no response" | "not yet");
         }
     }
 
-    /// Reads a key that is always there.
+    /// Reads a canary key, which must always exist.
     fn read_stock(&mut self, fleet: &Fleet, target: &Target) -> bool {
         let key = stock::key(self.generation, self.chance.number());
         let Ok(answer) = fleet.ask(target, &read_request(&key.0, key.1)) else {
-            count(&mut self.reads, "what is always there", "unanswered");
+            count(&mut self.reads, "canary keys", "no response");
             return false;
         };
         let is_denial = stock::is_denial(&answer);
-        count(&mut self.reads, "what is always there", if is_denial { "denied" } else { "not denied" });
+        count(&mut self.reads, "canary keys", if is_denial { "denied" } else { "not denied" });
         if is_denial {
             let replica = answer.header("dayfly-replica").unwrap_or_default();
             let later = told_later(fleet, target, &key);
-            fleet.diary.found(Kind::Denied, replica, format!("it says that there is no {}; {later}", key.0));
+            fleet.diary.found(
+                Kind::Denied,
+                replica,
+                format!("reported the existing key {} as missing; {later}", key.0),
+            );
         }
         answer.status < 500
     }
 
-    /// Reads the map in which two fields are always filled together.
+    /// Reads the shared map, and checks that its two fields, which are always written together, are
+    /// equal.
     fn read_pair(&mut self, fleet: &Fleet, target: &Target) -> bool {
         let name = crowd::common_name(self.generation);
         let Ok(answer) = fleet.ask(target, &read_request(&name, DataType::Map)) else {
-            count(&mut self.reads, "two fields of one write", "unanswered");
+            count(&mut self.reads, "atomic field pairs", "no response");
             return false;
         };
         let torn = answer.value().ok().and_then(|value| crowd::torn_pair(&value));
-        count(&mut self.reads, "two fields of one write", if torn.is_some() { "torn" } else { "whole" });
+        count(&mut self.reads, "atomic field pairs", if torn.is_some() { "torn" } else { "whole" });
         if let Some(told) = torn {
             let finding = Finding::of_key(Kind::Torn, &(name, DataType::Map), told);
             self.findings.push(finding.found(&format!("{:?}", target.place()), self.begun.elapsed().as_secs()));
@@ -348,8 +357,8 @@ impl Session {
     }
 }
 
-/// What the place that denied a key says of it half a second later, and which keys beside it are there: whether it was late, or
-/// something is lost.
+/// Describes what a replica returns half a second after it wrongly reported `key` as missing, and
+/// how many related keys it lists. This shows whether the key was late or lost.
 fn told_later(fleet: &Fleet, target: &Target, key: &Key) -> String {
     std::thread::sleep(Duration::from_millis(500));
     let again = fleet.ask(target, &read_request(&key.0, key.1)).map_or(0, |answer| answer.status);
@@ -357,5 +366,5 @@ fn told_later(fleet: &Fleet, target: &Target, key: &Key) -> String {
     let query = format!("prefix={kin}&limit=1000");
     let listing = Request { method: "GET".into(), path: "/v1/keys".into(), query, ..Request::default() };
     let listed = fleet.ask(target, &listing).map(|answer| String::from_utf8_lossy(&answer.body).matches(kin).count());
-    format!("half a second later it is answered with {again}, and {} such keys are listed", listed.unwrap_or(0))
+    format!("half a second later the read returns {again}, and {} related keys are listed", listed.unwrap_or(0))
 }

@@ -1,6 +1,8 @@
-//! What all clients write at the same time under one name, each write a batch: a mark of its own in a set of its client's,
-//! and parts in what all share. Once all agree, the marks say which writes are applied; every other value follows from
-//! that, however the writes met, so that a loss, a part of a batch and a repeated increment are each seen.
+//! The concurrent workload of the soak test, in which all clients write batches to the same keys.
+//!
+//! Each batch also adds a unique marker to its client's set. After convergence, the markers show
+//! which batches were applied, and that determines the shared values for any interleaving. This
+//! detects lost writes, partial batches and duplicated increments.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,35 +17,35 @@ use crate::chance::Chance;
 use crate::simulation::client::write_request;
 use crate::simulation::types::{Deed, Operation};
 
-/// The fields of a map, each a set, that a write always fills together.
+/// The names of two set-valued map fields that a write always updates together.
 const PAIR: [&str; 2] = ["left", "right"];
-/// What is counted at once, at most.
+/// The maximum amount of one counter update.
 const AMOUNT_MAX: u64 = 20;
-/// The bound of the numbers whose extremes are kept.
+/// The exclusive upper bound of the numbers written to the max and min registers.
 const NUMBER_MAX: u64 = 1_000_000;
 
-/// The parts of a write.
+/// The updates that one batch makes to the shared keys. Its marker also serves as its element.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Parts {
-    /// What the `gcounter` is incremented by.
+    /// The amount added to the `gcounter`.
     count: u64,
-    /// What the `pncounter` is changed by.
+    /// The amount added to the `pncounter`.
     balance: i64,
-    /// Whether the element goes into the `orset` and the `rwset`.
+    /// Whether the batch adds its element to the `orset` and the `rwset`.
     adds: bool,
-    /// The earlier write whose element is removed from both.
+    /// The number of an earlier write whose element is removed from both sets.
     removes: Option<u64>,
-    /// What the max- and the minregister are set to.
+    /// The number written to the `maxregister` and the `minregister`.
     number: Option<u64>,
-    /// Whether the registers are set to the element.
+    /// Whether the batch writes its element to the `lwwregister` and the `mvregister`.
     sets: bool,
-    /// The client's earlier write whose value this one has seen in the registers, and replaces.
+    /// The number of the client's earlier register write that this batch has seen and replaces.
     replaces: Option<u64>,
-    /// Whether the element goes into both fields of the map.
+    /// Whether the batch adds its element to both fields of the map.
     pair: bool,
 }
 
-/// A write that is to be made.
+/// A batch that has been generated but not yet sent.
 #[derive(Clone, Debug)]
 pub struct Draft {
     number: u64,
@@ -52,13 +54,13 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// What it increments the `gcounter` by.
+    /// Returns the amount that the batch adds to the `gcounter`.
     pub fn count(&self) -> u64 {
         self.parts.count
     }
 }
 
-/// A write that was made.
+/// A batch that was sent, with its outcome.
 #[derive(Clone, Debug)]
 struct Share {
     number: u64,
@@ -66,46 +68,46 @@ struct Share {
     made: Made,
 }
 
-/// What one client has written among the others.
+/// The history of one client's writes to the shared keys.
 #[derive(Clone, Debug)]
 pub struct Ledger {
     generation: u64,
     client: usize,
     next: u64,
     shares: Vec<Share>,
-    /// Confirmed writes whose elements are in the sets, with their tokens.
+    /// The numbers and session tokens of confirmed writes whose elements are still in the sets.
     removable: Vec<(u64, String)>,
     last_set: Option<(u64, String)>,
     last: Option<(u64, String)>,
 }
 
-/// The name that all write to.
+/// Returns the name of the keys that all clients write in `generation`.
 pub fn common_name(generation: u64) -> String {
     format!("g{generation}.crowd")
 }
 
 impl Ledger {
-    /// One without writes.
+    /// Creates an empty history for `client` in `generation`.
     pub fn new(generation: u64, client: usize) -> Self {
         Self { generation, client, next: 1, shares: Vec::new(), removable: Vec::new(), last_set: None, last: None }
     }
 
-    /// The name of the set of its marks.
+    /// Returns the name of the set that holds this client's markers.
     pub fn marks_name(&self) -> String {
         format!("g{}.c{}.marks", self.generation, self.client)
     }
 
-    /// The name that it shares with all.
+    /// Returns the name of the keys that all clients write.
     pub fn common_name(&self) -> String {
         common_name(self.generation)
     }
 
-    /// The mark of the last confirmed write, with its token.
+    /// Returns the marker and session token of the last confirmed write.
     pub fn last(&self) -> Option<(String, &str)> {
         self.last.as_ref().map(|(number, token)| (self.element(*number), token.as_str()))
     }
 
-    /// Draws a write.
+    /// Generates a random batch.
     pub fn draw(&mut self, chance: &mut Chance) -> Draft {
         let mut parts = Parts { pair: chance.below(3) == 0, adds: chance.below(2) == 0, ..Parts::default() };
         let mut after = None;
@@ -135,14 +137,14 @@ impl Ledger {
         Draft { number: self.next - 1, parts, after }
     }
 
-    /// The request that makes a write.
+    /// Builds the request for a batch.
     pub fn request(&self, draft: &Draft) -> Request {
         let mut request = write_request(&self.operations(draft));
         request.headers.extend(draft.after.clone().map(|token| ("dayfly-after".to_owned(), token)));
         request
     }
 
-    /// Takes note of how a write ended.
+    /// Records the outcome of a batch.
     pub fn ended(&mut self, draft: Draft, made: Made) {
         let Draft { number, parts, after } = draft;
         match &made.outcome {
@@ -155,7 +157,7 @@ impl Ledger {
                     self.last_set = Some((number, token.clone()));
                 }
             }
-            // It may be removed another time.
+            // The removal was not applied, so a later batch can remove the element.
             Outcome::Refused | Outcome::Crowded => self.removable.extend(parts.removes.zip(after)),
             Outcome::Confirmed { token: None } | Outcome::Unconfirmed(_) | Outcome::Unanswered => {}
         }
@@ -206,14 +208,15 @@ impl Ledger {
     }
 }
 
-/// Whether a value of the map holds something in one of its fields alone; what, if so.
+/// Returns a description of the elements that are in only one of the map's two fields, or `None` if
+/// the fields are equal.
 pub fn torn_pair(value: &Value) -> Option<String> {
     let [left, right] = PAIR.map(|field| elements(&value[field]["gset"]));
     let alone: Vec<&String> = left.symmetric_difference(&right).collect();
-    (!alone.is_empty()).then(|| format!("{alone:?} in one of the two fields alone"))
+    (!alone.is_empty()).then(|| format!("{alone:?} in only one of the two fields"))
 }
 
-/// Compares what was read with what may be, for all clients of a generation.
+/// Checks the values in `reading` against all clients' histories, and returns the violations.
 pub fn check(ledgers: &[&Ledger], reading: &Reading, lives: &dyn Fn(&Place) -> bool) -> Vec<Finding> {
     let Some(first) = ledgers.first() else { return Vec::new() };
     let mut findings = Vec::new();
@@ -229,7 +232,8 @@ pub fn check(ledgers: &[&Ledger], reading: &Reading, lives: &dyn Fn(&Place) -> b
     findings
 }
 
-/// The writes of a client whose marks are there, by their elements. Adds what is there or not there against its due.
+/// Returns a client's applied writes, identified by their markers. Adds a finding for each marker
+/// whose presence or absence contradicts its write's outcome.
 fn applied_of<'l>(
     ledger: &'l Ledger,
     reading: &Reading,
@@ -244,10 +248,14 @@ fn applied_of<'l>(
         let is_there = marks.remove(&element);
         match share.made.outcome.due(lives) {
             Due::Applied if !is_there => {
-                findings.push(Finding::of_key(Kind::Lost, &key, format!("{element} is not there: {}", share.made)));
+                findings.push(Finding::of_key(Kind::Lost, &key, format!("{element} is missing: {}", share.made)));
             }
             Due::NotApplied if is_there => {
-                findings.push(Finding::of_key(Kind::Surplus, &key, format!("{element} is there: {}", share.made)));
+                findings.push(Finding::of_key(
+                    Kind::Surplus,
+                    &key,
+                    format!("{element} is unexpectedly present: {}", share.made),
+                ));
             }
             _ => {}
         }
@@ -255,7 +263,7 @@ fn applied_of<'l>(
             applied.push((element, share));
         }
     }
-    findings.extend(marks.iter().map(|mark| Finding::of_key(Kind::Surplus, &key, format!("nobody wrote {mark}"))));
+    findings.extend(marks.iter().map(|mark| Finding::of_key(Kind::Surplus, &key, format!("no client wrote {mark}"))));
     applied
 }
 
@@ -264,7 +272,7 @@ fn elements(value: &Value) -> BTreeSet<String> {
     value.as_array().into_iter().flatten().map(text).collect()
 }
 
-/// What was read of a generation, and the writes that are applied by their marks.
+/// Checks the shared keys against the writes that the markers show as applied.
 struct Crowd<'l> {
     name: String,
     ledgers: &'l [&'l Ledger],
@@ -285,13 +293,13 @@ impl Crowd<'_> {
         Finding::of_key(kind, &self.key(data_type), told)
     }
 
-    /// Which write an element is of, for people.
+    /// Describes the write that added `element`, for use in a finding.
     fn story(&self, element: &str) -> String {
         let of = |ledger: &&Ledger| {
             let share = ledger.shares.iter().find(|share| ledger.element(share.number) == element)?;
             Some(share.made.to_string())
         };
-        self.ledgers.iter().find_map(of).unwrap_or_else(|| "nobody wrote it".to_owned())
+        self.ledgers.iter().find_map(of).unwrap_or_else(|| "no client wrote it".to_owned())
     }
 
     fn check_counters(&self, findings: &mut Vec<Finding>) {
@@ -309,7 +317,7 @@ impl Crowd<'_> {
                 _ => Kind::Wrong,
             };
             let number = self.applied.len();
-            findings.push(self.finding(kind, data_type, format!("{read} in place of {sum}, by {number} writes")));
+            findings.push(self.finding(kind, data_type, format!("{read} instead of {sum}, by {number} writes")));
         }
     }
 
@@ -329,21 +337,25 @@ impl Crowd<'_> {
             (DataType::Map, elements(&map[PAIR[1]]["gset"]), &paired),
         ] {
             for missing in expected.difference(&read) {
-                let told = format!("of a batch {missing} is not there: {}", self.story(missing));
+                let told = format!("{missing} is missing from an applied batch: {}", self.story(missing));
                 findings.push(self.finding(Kind::Torn, data_type, told));
             }
             for surplus in read.difference(expected) {
                 let kind = match (removed.contains(surplus), self.story(surplus)) {
                     (true, _) => Kind::Resurrected,
-                    (false, story) if story == "nobody wrote it" => Kind::Surplus,
+                    (false, story) if story == "no client wrote it" => Kind::Surplus,
                     (false, _) => Kind::Torn,
                 };
-                findings.push(self.finding(kind, data_type, format!("{surplus} is there: {}", self.story(surplus))));
+                findings.push(self.finding(
+                    kind,
+                    data_type,
+                    format!("{surplus} is unexpectedly present: {}", self.story(surplus)),
+                ));
             }
         }
     }
 
-    /// The elements that applied writes removed.
+    /// Returns the elements that the applied writes removed.
     fn removed(&self) -> BTreeSet<String> {
         let of = |ledger: &&Ledger| {
             let applied = ledger.shares.iter().filter(|share| self.applied.contains_key(&ledger.element(share.number)));
@@ -358,12 +370,13 @@ impl Crowd<'_> {
         {
             let read = self.read(data_type).as_u64();
             if read != extreme {
-                findings.push(self.finding(Kind::Wrong, data_type, format!("{read:?} in place of {extreme:?}")));
+                findings.push(self.finding(Kind::Wrong, data_type, format!("{read:?} instead of {extreme:?}")));
             }
         }
     }
 
-    /// Of each client the values are left that none of its own writes replaced; any of them may have won.
+    /// Checks that the registers hold only values that their client did not overwrite later. Any of
+    /// those concurrent values may have won.
     fn check_registers(&self, findings: &mut Vec<Finding>) {
         let of = |ledger: &&Ledger| {
             let applied = |share: &&Share| self.applied.contains_key(&ledger.element(share.number));
@@ -377,7 +390,7 @@ impl Crowd<'_> {
         let values = elements(self.read(DataType::MvRegister));
         for (data_type, read) in [(DataType::LwwRegister, BTreeSet::from_iter(last)), (DataType::MvRegister, values)] {
             if !read.is_subset(&candidates) || (read.is_empty() && !candidates.is_empty()) {
-                let told = format!("{read:?} in place of one or more of {candidates:?}");
+                let told = format!("{read:?} instead of one or more of {candidates:?}");
                 findings.push(self.finding(Kind::Wrong, data_type, told));
             }
         }
@@ -403,7 +416,9 @@ mod tests {
         ledger.ended(draft, made);
     }
 
-    /// Two clients: the first added and removed 1, added 2, and has 3 in doubt; the second has a write of everything.
+    /// Builds the histories of two clients. The first added elements 1 and 2, removed 1, and got no
+    /// response for 3. The second has one confirmed batch that updates most types, and one
+    /// rejected.
     fn ledgers() -> [Ledger; 2] {
         let mut first = Ledger::new(1, 0);
         write(&mut first, Parts { adds: true, count: 1, sets: true, ..Parts::default() }, confirmed());
@@ -418,7 +433,7 @@ mod tests {
         [first, other]
     }
 
-    /// What is right if the write in doubt is not applied.
+    /// Returns the correct values for the case that the write without a response was not applied.
     fn right() -> Reading {
         let crowd = |data_type| (common_name(1), data_type);
         Reading::from([
@@ -470,7 +485,7 @@ mod tests {
         assert_eq!(found(&reading), [Kind::Torn]);
         reading.insert((common_name(1), DataType::RwSet), elements);
         assert_eq!(found(&reading), []);
-        // Its element without its mark.
+        // The write's element is present but its marker is not, so the batch is torn.
         assert_eq!(found(&with(DataType::OrSet, json!(["c0-2", "c0-3", "c1-1"]))), [Kind::Torn]);
     }
 

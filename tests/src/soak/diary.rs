@@ -1,5 +1,5 @@
-//! What happened in a run, in its order: without that a failure cannot be understood, since processes never meet the same
-//! moment twice.
+//! The chronological log of a soak run. Timing is not reproducible, so this log is needed to
+//! diagnose a failure.
 
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,12 +9,12 @@ use serde::Serialize;
 
 use super::finding::{Finding, Kind};
 
-/// Something that happened.
+/// A timestamped entry in the event log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Event {
-    /// Milliseconds since the run began.
+    /// The time of the event in milliseconds since the run began.
     pub at_ms: u64,
-    /// What.
+    /// A description of the event.
     pub told: String,
 }
 
@@ -24,7 +24,7 @@ impl fmt::Display for Event {
     }
 }
 
-/// Events and findings of a run.
+/// Collects the events and findings of a run from all threads.
 #[derive(Debug)]
 pub struct Diary {
     begun: Instant,
@@ -32,23 +32,23 @@ pub struct Diary {
 }
 
 impl Diary {
-    /// An empty one of a run that began then.
+    /// Creates an empty log for a run that started at `begun`.
     pub fn new(begun: Instant) -> Self {
         Self { begun, pages: Mutex::default() }
     }
 
-    /// Milliseconds since the run began.
+    /// Returns the milliseconds since the run began.
     pub fn now_ms(&self) -> u64 {
         self.begun.elapsed().as_millis() as u64
     }
 
-    /// Writes down what happened now.
+    /// Records an event at the current time.
     pub fn tell(&self, told: impl Into<String>) {
         let event = Event { at_ms: self.now_ms(), told: told.into() };
         self.lock().0.push(event);
     }
 
-    /// Writes down what is not as it must be.
+    /// Records a violation, both as a finding and as an event.
     pub fn found(&self, kind: Kind, about: &str, told: impl Into<String>) {
         let told = told.into();
         self.tell(format!("FOUND {about}: {told}"));
@@ -56,12 +56,12 @@ impl Diary {
         self.lock().1.push(Finding { kind, about: about.to_owned(), told, at: String::new(), second });
     }
 
-    /// All that happened.
+    /// Returns all events in chronological order.
     pub fn events(&self) -> Vec<Event> {
         self.lock().0.clone()
     }
 
-    /// All that was found.
+    /// Returns all findings recorded so far.
     pub fn findings(&self) -> Vec<Finding> {
         self.lock().1.clone()
     }

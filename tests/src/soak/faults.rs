@@ -1,5 +1,5 @@
-//! What platforms, operators, machines and bad luck do to a cluster. Each kind of fault has a file of its own; here they are
-//! listed, drawn from the seed, brought about, and ended.
+//! Fault injection for the soak test. Each kind of fault is implemented in `faults/`. This module
+//! lists the kinds, picks them at random from the seed, injects them and heals them.
 
 mod alarm;
 mod clock;
@@ -29,7 +29,7 @@ use super::settings::Settings;
 use crate::chance::Chance;
 use crate::node::Node;
 
-/// All kinds.
+/// Every kind of fault that the soak test can inject.
 static KINDS: [&Kind; 20] = [
     &freeze::SHORT,
     &freeze::LONG,
@@ -53,26 +53,28 @@ static KINDS: [&Kind; 20] = [
     &folders::CRASH,
 ];
 
-/// How long a start is tried again, since the broker may be away, and the pause between two tries.
+/// How long a failed start is retried, since the broker may be down. `START_PAUSE` is the retry
+/// delay.
 const START_PATIENCE: Duration = Duration::from_secs(60);
 const START_PAUSE: Duration = Duration::from_secs(1);
 
-/// Whom a fault befalls. What befalls one of these comes one after the other, beside what befalls the others.
+/// The part of the system that a fault affects. Faults within a group are injected sequentially,
+/// and the groups run concurrently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Whom {
-    /// Replicas of the cluster, and their clients.
+    /// The main cluster's replicas and their clients.
     Replicas,
-    /// The broker.
+    /// The RabbitMQ broker.
     Broker,
-    /// The cluster of replicas that only their folders bring back.
+    /// The second cluster, which can recover only from its data directories.
     Folders,
 }
 
 impl Whom {
-    /// All of them.
+    /// All fault groups.
     pub const ALL: [Self; 3] = [Self::Replicas, Self::Broker, Self::Folders];
 
-    /// How reports call them.
+    /// Returns the group's name in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Replicas => "replicas",
@@ -82,34 +84,35 @@ impl Whom {
     }
 }
 
-/// A kind of fault.
+/// A kind of fault, with its weight and the function that injects it.
 pub struct Kind {
-    /// What `--only` and reports call it.
+    /// The name used in reports and by `--only`.
     pub name: &'static str,
-    /// Whom it befalls.
+    /// The part of the system that the fault affects.
     pub whom: Whom,
-    /// How often it is drawn before all kinds are drawn anew.
+    /// The number of times that the fault is injected per cycle through all kinds.
     pub times: usize,
-    /// Whether it takes longer than a test may.
+    /// Whether the fault lasts too long for the short soak test.
     pub is_long: bool,
-    /// Brings it about, and tells what was done; none: it cannot be just now.
+    /// Injects the fault and returns a description, or `None` if the fault is not possible right
+    /// now.
     strike: fn(&mut Scene<'_>) -> Result<Option<String>>,
 }
 
 impl Kind {
-    /// All kinds.
+    /// Returns all kinds of faults.
     pub fn all() -> Vec<&'static Self> {
         KINDS.to_vec()
     }
 
-    /// The one of this name.
+    /// Looks up a kind of fault by name.
     ///
     /// # Errors
-    /// There is none, and which there are.
+    /// Fails if the name is unknown. The error lists the valid names.
     pub fn named(name: &str) -> Result<&'static Self> {
         let found = KINDS.into_iter().find(|kind| kind.name == name);
         let names = || KINDS.map(|kind| kind.name).join(", ");
-        found.map_or_else(|| bail!("{name:?} is no kind of fault; there are {}", names()), Ok)
+        found.map_or_else(|| bail!("{name:?} is not a kind of fault; the kinds are {}", names()), Ok)
     }
 }
 
@@ -119,10 +122,11 @@ impl fmt::Debug for Kind {
     }
 }
 
-/// Ends a fault, and tells what was done.
+/// A deferred action that heals a fault and returns a description of what it did.
 type Remedy = Box<dyn FnOnce(&Fleet) -> Result<String> + Send>;
 
-/// What a fault has to do with.
+/// The context in which a fault is injected: the cluster, the RNG and the scheduled healing
+/// actions.
 struct Scene<'a> {
     fleet: &'a Fleet,
     chance: &'a mut Chance,
@@ -130,53 +134,54 @@ struct Scene<'a> {
 }
 
 impl Scene<'_> {
-    /// A time from these milliseconds to those.
+    /// Returns a random duration between `low` and `high` milliseconds, inclusive.
     fn between(&mut self, (low, high): (u64, u64)) -> Duration {
         Duration::from_millis(low + self.chance.below(high - low + 1))
     }
 
-    /// Has something done after a time.
+    /// Schedules `heal` to run after a delay.
     fn later(&mut self, after: Duration, remedy: impl FnOnce(&Fleet) -> Result<String> + Send + 'static) {
         self.remedies.push((Instant::now() + after, Box::new(remedy)));
     }
 
-    /// The place of some native replica but the first, which is never ended.
+    /// Picks a random native replica slot other than the first, whose replica is never killed.
     fn mortal(&mut self) -> usize {
         let (natives, _) = self.fleet.sizes();
         1 + self.chance.below(natives as u64 - 1) as usize
     }
 
-    /// Takes a native replica that is awake out of its place; none: none is there.
+    /// Removes and returns the node in `slot`, or `None` if the slot is empty or the node is
+    /// frozen.
     fn take_awake(&self, slot: usize) -> Option<Node> {
         let mut place = self.fleet.native(slot);
         if place.frozen.is_some() { None } else { place.node.take() }
     }
 
-    /// Has a native replica start in an empty place after a time.
+    /// Schedules the start of a new native replica in the empty `slot`.
     fn start_later(&mut self, after: Duration, slot: usize) {
         self.later(after, move |fleet| {
             start(|| fleet.start_native(slot))?;
-            Ok(format!("place {slot} is taken again"))
+            Ok(format!("slot {slot} has a new node"))
         });
     }
 }
 
-/// Who draws the faults that befall some.
+/// Picks, injects and heals the faults of one group.
 pub struct Faults {
     whom: Whom,
     chance: Chance,
     kinds: Vec<&'static Kind>,
-    /// What is still to be drawn before all kinds are again.
+    /// The shuffled faults that remain in the current cycle.
     deck: Vec<&'static Kind>,
     every: Duration,
     next: Instant,
     remedies: Vec<(Instant, Remedy)>,
-    /// How often which kind was brought about.
+    /// The number of faults injected, by kind.
     pub tally: BTreeMap<&'static str, u64>,
 }
 
 impl Faults {
-    /// None so far.
+    /// Creates the scheduler for the faults of `group`.
     pub fn new(whom: Whom, settings: &Settings) -> Self {
         let every = match whom {
             Whom::Replicas => settings.fault_every,
@@ -195,7 +200,8 @@ impl Faults {
         }
     }
 
-    /// Does what is due, and perhaps something new. It may take some seconds.
+    /// Runs the healing actions that are due, and injects a new fault if it is time. May block for
+    /// seconds.
     pub fn step(&mut self, fleet: &Fleet) {
         let now = Instant::now();
         self.remedy(fleet, now);
@@ -206,7 +212,7 @@ impl Faults {
         }
     }
 
-    /// Ends all that lasts: who is frozen is thawed, who is away is started.
+    /// Heals all active faults immediately: thaws frozen replicas and replaces stopped ones.
     pub fn end(&mut self, fleet: &Fleet) {
         if let Some(last) = self.remedies.iter().map(|(at, _)| *at).max() {
             self.remedy(fleet, last);
@@ -217,14 +223,15 @@ impl Faults {
         self.next = Instant::now() + self.every / 2;
     }
 
-    /// Brings about what is drawn. What cannot be just now is drawn last, and then among all kinds.
+    /// Injects the next fault of the cycle. A fault that is not possible right now moves to the end
+    /// of the cycle, or is skipped if it is the last.
     fn draw(&mut self, fleet: &Fleet) {
         let kind = match self.deck.pop() {
             Some(kind) => kind,
             None => {
                 self.deck = self.kinds.iter().flat_map(|kind| std::iter::repeat_n(*kind, kind.times)).collect();
                 self.chance.shuffle(&mut self.deck);
-                self.deck.pop().expect("there are kinds")
+                self.deck.pop().expect("the list of kinds is not empty")
             }
         };
         let mut scene = Scene { fleet, chance: &mut self.chance, remedies: &mut self.remedies };
@@ -239,20 +246,20 @@ impl Faults {
         }
     }
 
-    /// Does what is due by then.
+    /// Runs the healing actions that are scheduled at or before `until`.
     fn remedy(&mut self, fleet: &Fleet, until: Instant) {
         let (due, later) = std::mem::take(&mut self.remedies).into_iter().partition(|(at, _)| *at <= until);
         self.remedies = later;
         for (_, remedy) in due {
             match remedy(fleet) {
                 Ok(told) => fleet.diary.tell(told),
-                Err(error) => fleet.diary.found(Found::Process, "the end of a fault", format!("{error:#}")),
+                Err(error) => fleet.diary.found(Found::Process, "healing a fault", format!("{error:#}")),
             }
         }
     }
 }
 
-/// Whoever has ended though nobody made it is told and replaced.
+/// Reports processes that exited unexpectedly, and starts a replacement in every vacant slot.
 fn replace_ended(fleet: &Fleet) {
     let (natives, spins) = fleet.sizes();
     for slot in 0..natives {
@@ -262,7 +269,7 @@ fn replace_ended(fleet: &Fleet) {
         let is_empty = place.node.is_none() || ended.is_some();
         drop(place);
         if let Some(status) = ended {
-            fleet.diary.found(Found::Process, &name, format!("it ended by itself: {status}"));
+            fleet.diary.found(Found::Process, &name, format!("exited unexpectedly: {status}"));
         }
         if is_empty && let Err(error) = start(|| fleet.start_native(slot)) {
             fleet.diary.found(Found::Process, &format!("native replica {slot}"), format!("{error:#}"));
@@ -275,7 +282,7 @@ fn replace_ended(fleet: &Fleet) {
         drop(place);
         let about = format!("application {slot}");
         if let Some(status) = ended {
-            fleet.diary.found(Found::Process, &about, format!("its platform ended by itself: {status}"));
+            fleet.diary.found(Found::Process, &about, format!("the Spin runtime exited unexpectedly: {status}"));
         }
         if is_empty && let Err(error) = start(|| fleet.start_application(slot)) {
             fleet.diary.found(Found::Process, &about, format!("{error:#}"));
@@ -283,7 +290,7 @@ fn replace_ended(fleet: &Fleet) {
     }
 }
 
-/// Starts somebody, again if that fails.
+/// Calls `start`, retrying on failure until `START_TIMEOUT` has passed.
 fn start(start: impl Fn() -> Result<()>) -> Result<()> {
     let until = Instant::now() + START_PATIENCE;
     loop {
@@ -302,7 +309,7 @@ mod tests {
     fn each_kind_has_a_name_of_its_own_and_is_found_by_it() {
         for kind in KINDS {
             assert_eq!(KINDS.iter().filter(|other| other.name == kind.name).count(), 1, "{kind:?}");
-            assert_eq!(Kind::named(kind.name).expect("it is there").name, kind.name);
+            assert_eq!(Kind::named(kind.name).expect("the name is known").name, kind.name);
             assert!(kind.times > 0, "{kind:?} is never drawn");
         }
         assert!(Kind::named("good luck").is_err());

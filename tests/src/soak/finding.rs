@@ -1,4 +1,4 @@
-//! What is not as it must be.
+//! Findings: the violations of Dayfly's guarantees that the soak test detects.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,71 +7,71 @@ use dayfly_core::cell::DataType;
 use serde::Serialize;
 use serde_json::Value;
 
-/// A key: its name and its type.
+/// A key's name and data type.
 pub type Key = (String, DataType);
 
-/// What was read: the values of the keys that exist.
+/// The values read from a replica, by key. Keys that do not exist are omitted.
 pub type Reading = BTreeMap<Key, Value>;
 
-/// What kind of fault it is.
+/// The kind of violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
-    /// A write that must be seen is not.
+    /// A write that must be visible is missing.
     Lost,
-    /// More was counted than was written.
+    /// A counter exceeds the sum of its increments.
     CountedTwice,
-    /// A part of what belongs together is there without the rest.
+    /// An atomic write is only partly visible.
     Torn,
-    /// What was removed is there.
+    /// Deleted data has reappeared.
     Resurrected,
-    /// What nobody wrote, or what was refused, is there.
+    /// Data is present that was never written, or whose write was rejected.
     Surplus,
-    /// More was sold of a bounded counter than it held.
+    /// More was sold from a bounded counter than it held.
     Oversold,
-    /// Rights of a bounded counter that are not locked cannot be sold.
+    /// A bounded counter rejects a purchase although it has unlocked rights.
     Unsold,
-    /// A value is none of those that it may be.
+    /// A value is not among those that the oracle allows.
     Wrong,
-    /// A read with `dayfly-after` did not show what it must.
+    /// A read with `dayfly-after` did not reflect the writes that the token covers.
     UnseenOwnWrite,
-    /// A replica said that a key does not exist which does, and not that it lacks a part of the database.
+    /// A replica reported an existing key as missing, without `dayfly-complete: false`.
     Denied,
-    /// Replicas do not agree.
+    /// The replicas did not converge.
     Disagreement,
-    /// A request was answered as no request of a client should be.
+    /// A valid request received an unexpected response.
     Answer,
-    /// A process ended by itself, or could not be started.
+    /// A process exited unexpectedly or could not be started.
     Process,
 }
 
-/// A fault that was found.
+/// A violation that the soak test detected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// Of which kind.
+    /// The kind of violation.
     pub kind: Kind,
-    /// What it is about: a key with its type, or a replica.
+    /// The affected key with its type, or the affected replica.
     pub about: String,
-    /// What should be, what is, and which write that is about, with its host and time.
+    /// A description: the expected and actual values, and the host and time of the relevant write.
     pub told: String,
-    /// Where it was read; empty: where all agree.
+    /// The replicas at which the violation was seen. Empty if it is not specific to a replica.
     pub at: String,
-    /// Seconds since the run began.
+    /// The time of detection in seconds since the run began.
     pub second: u64,
 }
 
 impl Finding {
-    /// One that is found where and when the caller adds.
+    /// Creates a finding without a location or time, which the caller can add later.
     pub fn of(kind: Kind, about: String, told: String) -> Self {
         Self { kind, about, told, at: String::new(), second: 0 }
     }
 
-    /// The same about a key.
+    /// Creates a finding about a key.
     pub fn of_key(kind: Kind, (name, data_type): &Key, told: String) -> Self {
         Self::of(kind, format!("{} {name}", data_type.name()), told)
     }
 
-    /// The same, with the place and the time.
+    /// Sets the location and time at which the violation was seen.
     pub fn found(self, at: &str, second: u64) -> Self {
         Self { at: at.to_owned(), second, ..self }
     }

@@ -1,7 +1,7 @@
-//! The replicas of one cluster on all three hosts, and how to ask them.
+//! Starts and tracks the soak test's replicas on all three hosts, and sends requests to them.
 //!
-//! What guards the database: the broker's log is on, every application for Spin has its key-value store, which outlives its
-//! platform, and the first native replica is never killed.
+//! Three things make the data durable: the broker log is on, each Spin application's key-value
+//! store survives restarts, and the first native replica is never killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpStream;
@@ -37,57 +37,59 @@ use crate::platform::{self, Platform};
 use crate::process::program_file;
 use crate::stepped::from_core;
 
-/// How long a client waits for an answer of a node or an application.
+/// The timeout for a request to a node or a Spin application.
 pub const PATIENCE: Duration = Duration::from_secs(4);
-/// What a replica stores at most, in MiB, and what the log holds: eight times as much.
+/// A replica's storage limit in MiB. The broker log's limit is eight times as large.
 const STORE_MIB: &str = "16";
 const LOG_MIB: &str = "128";
-/// How long a function stays awake after an answer, in seconds. Under load it is never quiet.
+/// The seconds for which a function lingers after a response. This is a fixed time, because under
+/// load the function never becomes idle.
 const LINGER: &str = "0.2";
-/// At which age an environment of functions is reclaimed.
+/// The age at which a Lambda environment is reclaimed.
 const RECLAIM: Duration = Duration::from_secs(45);
-/// How often all environments are woken and asked for their status before it is told what was not seen. In each round
-/// one more may be reclaimed between the two.
+/// The maximum number of rounds for collecting the status of every Lambda environment. Retries are
+/// needed because an environment may be reclaimed between being woken and being queried.
 const STATUS_ROUNDS: usize = 4;
-/// How long a broker that does not listen is waited for, and how often it is looked.
+/// How long to wait for the broker to accept connections.
 const BROKER_PATIENCE: Duration = Duration::from_secs(60);
 const BROKER_POLL: Duration = Duration::from_millis(200);
 
-/// Where a write was answered, as far as it matters whether that has ended since.
+/// Identifies the replica that handled a write, precisely enough to decide whether an unconfirmed
+/// write can have died with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// One life of a native replica.
+    /// One incarnation of a native replica.
     Native {
-        /// Which of them.
+        /// The index of the replica's slot.
         slot: usize,
-        /// Its name, which no other life has.
+        /// The replica's name, which is unique to this incarnation.
         name: String,
     },
-    /// An application, whose store has what was applied.
+    /// A Spin application, whose key-value store keeps applied writes across restarts.
     Spin {
-        /// Which of them.
+        /// The index of the application's slot.
         slot: usize,
     },
-    /// Some environment of the function.
+    /// Any environment of the Lambda function.
     Lambda,
 }
 
-/// Somebody who can be asked.
+/// The destination of a request.
 #[derive(Clone, Debug)]
 pub enum Target {
-    /// A node or an application.
+    /// A node or Spin application that is reached over HTTP.
     Http {
-        /// Where it listens.
+        /// The base URL of the node or application.
         url: String,
-        /// Which it is.
+        /// The identity of the node or application.
         place: Place,
     },
-    /// Some environment of the function.
+    /// The Lambda function. The platform picks the environment.
     Function,
 }
 
 impl Target {
-    /// What runs it.
+    /// Returns the kind of host that runs the target.
     pub fn host(&self) -> Host {
         match self.place() {
             Place::Native { .. } => Host::Native,
@@ -96,7 +98,7 @@ impl Target {
         }
     }
 
-    /// Where it listens, if it does.
+    /// Returns the target's base URL, or `None` for the Lambda function.
     pub fn url(&self) -> Option<&str> {
         match self {
             Self::Http { url, .. } => Some(url),
@@ -104,7 +106,7 @@ impl Target {
         }
     }
 
-    /// Which it is.
+    /// Returns the identity of the target.
     pub fn place(&self) -> Place {
         match self {
             Self::Http { place, .. } => place.clone(),
@@ -113,75 +115,76 @@ impl Target {
     }
 }
 
-/// A native replica's place: whoever lives there.
+/// A slot for one native replica. When its node is killed, a new node takes the slot.
 #[derive(Debug, Default)]
 pub struct NativeSlot {
-    /// None while it is being replaced.
+    /// The current node, or `None` while it is being replaced.
     pub node: Option<Node>,
-    /// Since when it is stopped.
+    /// The time at which the node was frozen, or `None` if it is running.
     pub frozen: Option<Instant>,
-    /// Whether this life was ever frozen for so long that it had to start anew.
+    /// Whether the node was ever frozen for longer than the retention, which forces it to restart.
     pub overslept: bool,
-    /// Whether the disk with its folder is full.
+    /// Whether the disk that holds the node's data directory is full.
     pub is_disk_full: bool,
     /// The node's data directory, which is removed when another node takes the slot.
     pub directory: Option<StateFolder>,
 }
 
-/// An application's place.
+/// A slot for one Spin application, whose key-value store survives restarts.
 #[derive(Debug)]
 pub struct SpinSlot {
-    /// None while its platform is being replaced.
+    /// The running application, or `None` while it is being restarted.
     pub application: Option<Application>,
-    /// Whether its platform is stopped.
+    /// Whether the Spin runtime process is frozen.
     pub is_frozen: bool,
-    /// What the platforms before this one started and dropped in the way of instances.
+    /// The number of instances that earlier runtime processes in this slot started.
     pub former_instances: u64,
-    /// Goes last.
+    /// Declared last, so that the directory is deleted after the application has stopped.
     state: StateFolder,
 }
 
-/// All of them. Dropping it ends them.
+/// All replicas of a soak run, and the state that its threads share. Dropping it kills the
+/// replicas.
 pub struct Fleet {
     /// The cluster's name.
     pub cluster: String,
     natives: Vec<Mutex<NativeSlot>>,
     spins: Vec<Mutex<SpinSlot>>,
-    /// The platform of the functions.
+    /// The emulated Lambda platform that runs the functions.
     pub functions: Platform,
     wanted_functions: usize,
     native_lives: AtomicU64,
-    /// From how many replicas on one of them joins the writes of all.
+    /// The value of `--combine-above`: the number of awake replicas above which a combiner is used.
     combine_above: String,
-    /// Whose keys exist now.
+    /// The current generation of keys, which increases at each checkpoint.
     generation: AtomicU64,
-    /// Whether clients leave in the midst of their requests.
+    /// Whether clients currently disconnect before they receive a response.
     pub are_clients_in_a_hurry: AtomicBool,
-    /// Native replicas that have ended and said that nothing was left behind.
+    /// The names of the native replicas that exited with code 0, and so published all their writes.
     ended_well: Mutex<BTreeSet<String>>,
-    /// When the broker is in trouble.
+    /// Tracks broker outages.
     pub outages: Outages,
-    /// Another cluster, which runs once something is to befall it.
+    /// The second cluster, which is started by the first fault that needs it.
     pub archive: Mutex<Archive>,
-    /// What was bought from bounded counters.
+    /// The purchases from bounded counters.
     pub shop: Shop,
     /// The results of the scripts that combine TTLs, retries and deletion.
     pub cases: Cases,
-    /// When replicas were away or had a wrong clock.
+    /// The intervals in which replicas were down or had a wrong clock.
     pub timeline: Timeline,
     /// The only server that triggers may call.
     pub callee: Callee,
-    /// What happens.
+    /// The chronological log of events and findings.
     pub diary: Diary,
 }
 
 impl Fleet {
-    /// Starts all, and waits until those that can say so are complete.
+    /// Starts all replicas, and waits for the first node and the functions to bootstrap.
     ///
     /// # Errors
-    /// One does not start.
+    /// Fails if a replica does not start.
     pub fn start(settings: &Settings, diary: Diary) -> Result<Self> {
-        ensure!(settings.natives >= 2, "the first native replica is never killed, and others are to be");
+        ensure!(settings.natives >= 2, "at least two native replicas are needed, since the first is never killed");
         let cluster = fresh_cluster("soak");
         let retention = Settings::RETENTION_S.to_string();
         let combine_above = settings.combine_above.to_string();
@@ -234,43 +237,44 @@ impl Fleet {
         Ok(fleet)
     }
 
-    /// How many there are of native replicas and of applications.
+    /// Returns the number of native replica slots and of Spin application slots.
     pub fn sizes(&self) -> (usize, usize) {
         (self.natives.len(), self.spins.len())
     }
 
-    /// How many functions there are to be at a time.
+    /// Returns the target number of concurrent Lambda environments.
     pub fn wanted_functions(&self) -> usize {
         self.wanted_functions
     }
 
-    /// How many replicas are to agree at least.
+    /// Returns the minimum number of replicas that must converge at a checkpoint.
     pub fn wanted(&self) -> usize {
         self.natives.len() + self.spins.len() + self.wanted_functions
     }
 
-    /// A native replica's place.
+    /// Locks and returns a native replica's slot.
     pub fn native(&self, slot: usize) -> MutexGuard<'_, NativeSlot> {
         self.natives[slot].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An application's place.
+    /// Locks and returns a Spin application's slot.
     pub fn spin(&self, slot: usize) -> MutexGuard<'_, SpinSlot> {
         self.spins[slot].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts a native replica in a place where none lives, under a name of its own.
+    /// Starts a native replica with a new name in the empty `slot`.
     ///
     /// # Errors
-    /// It does not come to serve.
+    /// Fails if the node does not start serving.
     pub fn start_native(&self, slot: usize) -> Result<()> {
         self.start_native_by(slot, Command::new(program_file()?), &[])
     }
 
-    /// The same by another command that becomes the program, and with further arguments.
+    /// Starts a native replica with additional arguments. `command` is `dayfly` or a wrapper that
+    /// execs it.
     ///
     /// # Errors
-    /// It does not come to serve.
+    /// Fails if the node does not start serving.
     pub fn start_native_by(&self, slot: usize, command: Command, arguments: &[&str]) -> Result<()> {
         await_broker()?;
         let life = self.native_lives.fetch_add(1, Ordering::Relaxed);
@@ -282,7 +286,8 @@ impl Fleet {
         let node = Node::start_apart(command, &self.cluster, &name, &arguments)?;
         let generation = self.generation();
         if life == 0 {
-            // It is the founder once it has found nobody.
+            // The first node founds the cluster after finding no peers. Wait for that before
+            // writing.
             node.await_ready()?;
             self.lay(node.url(), generation)?;
         }
@@ -290,26 +295,29 @@ impl Fleet {
         *self.native(slot) = NativeSlot { node: Some(node), ..NativeSlot::default() };
         self.diary.tell(format!("{name} has started"));
         if let Some(Denial { names, status }) = denied? {
-            let told =
-                format!("it has just started, and says that there is no {}; its status: {status}", names.join(", "));
+            let told = format!(
+                "right after starting, it reported existing keys as missing: {}; status: {status}",
+                names.join(", ")
+            );
             self.diary.found(Kind::Denied, &name, told);
         }
         Ok(())
     }
 
-    /// Whose keys exist now: those of one generation are deleted before the next.
+    /// Returns the current generation. All keys of a generation are deleted before the next begins.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Relaxed)
     }
 
-    /// Begins another generation, when nothing is left of the last, and writes what is there from its beginning on.
+    /// Starts a new generation and writes its initial data. The previous one must have been
+    /// deleted.
     ///
     /// # Errors
-    /// The first native replica does not take it.
+    /// Fails if the first native replica rejects the writes.
     pub fn begin(&self, generation: u64) -> Result<()> {
         self.generation.store(generation, Ordering::Relaxed);
         let first = self.native(0);
-        self.lay(first.node.as_ref().context("the first native replica is never ended")?.url(), generation)
+        self.lay(first.node.as_ref().context("the first native replica is never stopped")?.url(), generation)
     }
 
     fn lay(&self, url: &str, generation: u64) -> Result<()> {
@@ -320,15 +328,15 @@ impl Fleet {
         triggers::define(url, generation, &self.callee)
     }
 
-    /// Takes note that a native replica has ended and said that nothing was left behind.
+    /// Records that a native replica exited with code 0, meaning that it published all its writes.
     pub fn has_ended_well(&self, name: &str) {
         self.ended_well.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
     }
 
-    /// Starts an application's platform in a place where none runs, with the store that is there.
+    /// Starts a Spin application in the empty `slot`, reusing that slot's key-value store.
     ///
     /// # Errors
-    /// It does not come to serve.
+    /// Fails if the application does not start serving.
     pub fn start_application(&self, slot: usize) -> Result<()> {
         let broker = broker_url()?;
         let address = broker_address(&broker)?;
@@ -345,7 +353,7 @@ impl Fleet {
             ("trigger_address", &self.callee.address()),
         ];
         let mut place = self.spin(slot);
-        // Few requests at a time and in all, so that several instances answer, and come and go.
+        // Low request limits make Spin run several instances and recycle them often.
         let keeping = ["--max-concurrent", "2", "--max-requests", "64"];
         let started = Application::start_with(application::Platform::Ours, &place.state, &variables, &keeping)?;
         place.application = Some(started);
@@ -353,7 +361,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// How many replicas of each host have begun to live.
+    /// Returns the number of replicas started so far, by host.
     pub fn lives_begun(&self) -> BTreeMap<String, u64> {
         BTreeMap::from([
             ("native".to_owned(), self.native_lives.load(Ordering::Relaxed)),
@@ -362,13 +370,13 @@ impl Fleet {
         ])
     }
 
-    /// Somebody of this host who is not stopped; none: there is nobody.
+    /// Picks a random available replica of `host`, or `None` if there is none.
     pub fn pick(&self, host: Host, chance: &mut Chance) -> Option<Target> {
         let targets = self.targets(host);
         (!targets.is_empty()).then(|| targets[chance.below(targets.len() as u64) as usize].clone())
     }
 
-    /// All of a host who are not stopped.
+    /// Returns all replicas of `host` that are running and not frozen.
     pub fn targets(&self, host: Host) -> Vec<Target> {
         match host {
             Host::Native => (0..self.natives.len()).filter_map(|slot| self.native_target(slot)).collect(),
@@ -377,8 +385,8 @@ impl Fleet {
         }
     }
 
-    /// The nodes and applications that are frozen. They accept connections, and handle the requests
-    /// when they thaw.
+    /// Returns the frozen nodes and Spin applications. They accept connections, and handle the
+    /// requests when they thaw.
     pub fn frozen_targets(&self) -> Vec<Target> {
         let nodes = self.natives.iter().enumerate().filter_map(|(slot, place)| {
             let place = place.try_lock().ok()?;
@@ -395,7 +403,7 @@ impl Fleet {
     }
 
     fn native_target(&self, slot: usize) -> Option<Target> {
-        // Whoever holds it does something to it.
+        // Skip a locked slot, since a fault may be acting on it.
         let place = self.natives[slot].try_lock().ok()?;
         let node = place.node.as_ref().filter(|_| place.frozen.is_none())?;
         let name = node.name().to_owned();
@@ -408,18 +416,19 @@ impl Fleet {
         Some(Target::Http { url: application.url().to_owned(), place: Place::Spin { slot } })
     }
 
-    /// Asks somebody.
+    /// Sends a request to `target` with the default timeout.
     ///
     /// # Errors
-    /// There is no answer in time.
+    /// Fails if no response arrives in time.
     pub fn ask(&self, target: &Target, request: &Request) -> Result<Answer> {
         self.ask_within(PATIENCE, target, request)
     }
 
-    /// The same, and closes the connection if there is no answer within this time. A function is always waited for.
+    /// Sends a request, and closes the connection after `timeout`. Lambda requests ignore the
+    /// timeout.
     ///
     /// # Errors
-    /// There is no answer in time.
+    /// Fails if no response arrives in time.
     pub fn ask_within(&self, patience: Duration, target: &Target, request: &Request) -> Result<Answer> {
         let request = from_core(request);
         match target {
@@ -428,7 +437,7 @@ impl Fleet {
         }
     }
 
-    /// Whether what was applied at this place and not confirmed cannot have ended with it.
+    /// Returns whether an unconfirmed write that this replica applied must have survived.
     pub fn lives(&self, place: &Place) -> bool {
         match place {
             Place::Native { slot, name } => {
@@ -441,10 +450,11 @@ impl Fleet {
         }
     }
 
-    /// The status of each that is awake: all nodes, an instance of each application, and each environment, by name.
+    /// Returns the status of each running node, of one instance per Spin application, and of each
+    /// Lambda environment.
     ///
     /// # Errors
-    /// One does not tell it.
+    /// Fails if a replica does not return its status.
     pub fn statuses(&self) -> Result<Vec<Value>> {
         let request = Request { method: "GET".into(), path: "/v1/status".into(), ..Request::default() };
         let status = |target: &Target| -> Result<Value> {
@@ -456,10 +466,12 @@ impl Fleet {
         let mut statuses = of_http.iter().map(status).collect::<Result<Vec<_>>>()?;
         let mut seen = BTreeSet::new();
         for _ in 0..STATUS_ROUNDS {
-            // One may have been reclaimed by its age since all were last there: a request would not start another.
+            // Wake all environments at once to replace reclaimed ones, which sequential requests
+            // would not do.
             self.functions.await_idle()?;
             self.functions.wake_at_once(self.wanted_functions, 1)?;
-            // Each request takes the environment that has been frozen for longest.
+            // Each request goes to the least recently used environment, so this loop visits them
+            // all.
             for _ in 0..self.wanted_functions {
                 self.functions.await_idle()?;
                 let told = status(&Target::Function)?;
@@ -476,7 +488,7 @@ impl Fleet {
         Ok(statuses)
     }
 
-    /// How many instances of applications were started.
+    /// Returns the total number of Spin instances started.
     pub fn instances_started(&self) -> u64 {
         let of = |slot| {
             let place = self.spin(slot);
@@ -487,8 +499,8 @@ impl Fleet {
     }
 }
 
-/// Waits until the broker listens. A replica that starts without it ends at once, and each attempt takes seconds of processor
-/// time.
+/// Waits until the broker accepts connections. A replica exits at once without a broker, and each
+/// attempt to start one costs seconds of CPU time.
 fn await_broker() -> Result<()> {
     let (address, until) = (broker_address(&broker_url()?)?, Instant::now() + BROKER_PATIENCE);
     while TcpStream::connect(&address).is_err() && Instant::now() < until {

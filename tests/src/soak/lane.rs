@@ -1,10 +1,13 @@
-//! What one client writes one after the other: every type under one name. Each write waits, by `dayfly-after`, until the
-//! replica has seen all before it, wherever they were made; so the keys read as a sequential program computes them. The
-//! token of all is joined by `dayfly-context`: that of the last write alone would let a replica answer that has seen this one
-//! and not yet an earlier one of another writer.
+//! The sequential workload of the soak test. A *lane* is a series of writes by one client to keys
+//! of all types that share a name.
 //!
-//! A lane ends when a token cannot name more writers, and with the first write that is in doubt. So there are two states at most in which it may be found, and whoever
-//! loses, repeats or tears a write leaves it in neither.
+//! Each write uses `dayfly-after` to wait until its replica has seen all earlier ones, so the
+//! result must match a sequential model. Tokens are accumulated through `dayfly-context`, because
+//! the last write's token alone would not cover earlier writes at other replicas.
+//!
+//! A lane ends when its token cannot hold more writers, or at the first write with an unknown
+//! outcome. It therefore has at most two valid final states, and a lost, duplicated or partial
+//! write matches neither.
 
 use std::collections::BTreeMap;
 
@@ -20,21 +23,21 @@ use crate::simulation::client::write_request;
 use crate::simulation::model::View;
 use crate::simulation::types::{Deed, Draft, Operation};
 
-/// After so many writes a lane ends, so that its state stays small.
+/// The maximum number of writes in a lane, which keeps its state small.
 const STEPS_MAX: usize = 120;
-/// The sequential program is one writer.
+/// The single writer id that the sequential model uses.
 const WRITER: WriterId = WriterId(1);
-/// How many writes a finding names.
+/// The number of recent writes that a finding lists.
 const NAMED: usize = 3;
 
-/// What is written at once.
+/// One atomic write of a lane, with its outcome.
 #[derive(Clone, Debug)]
 struct Step {
     operations: Vec<Operation>,
     made: Made,
 }
 
-/// A client's keys.
+/// A series of causally ordered writes by one client, to keys that share a name.
 #[derive(Clone, Debug)]
 pub struct Lane {
     name: String,
@@ -44,31 +47,31 @@ pub struct Lane {
     is_full: bool,
 }
 
-/// The values of a lane's keys, those that exist.
+/// The values of a lane's existing keys, by data type.
 type Values = BTreeMap<DataType, Value>;
 
 impl Lane {
-    /// One under this name, which no other has.
+    /// Creates an empty lane. `name` must be unique.
     pub fn new(name: String) -> Self {
         Self { name, applied: Vec::new(), doubtful: None, token: None, is_full: false }
     }
 
-    /// Its name.
+    /// Returns the name that the lane's keys share.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Whether it takes further writes.
+    /// Returns whether the lane accepts more writes.
     pub fn is_open(&self) -> bool {
         !self.is_full && self.doubtful.is_none() && self.applied.len() < STEPS_MAX
     }
 
-    /// The token of all that was confirmed.
+    /// Returns the session token that covers all of the lane's confirmed writes.
     pub fn token(&self) -> Option<&str> {
         self.token.as_deref()
     }
 
-    /// The request that writes these.
+    /// Builds the request for `operations`, ordered after the lane's earlier writes.
     pub fn request(&self, operations: &[Operation]) -> Request {
         let mut request = write_request(operations);
         if let Some(token) = &self.token {
@@ -77,7 +80,7 @@ impl Lane {
         request
     }
 
-    /// Takes note of how a write ended.
+    /// Records the outcome of a write.
     pub fn ended(&mut self, operations: Vec<Operation>, made: Made) {
         match &made.outcome {
             Outcome::Confirmed { token } => {
@@ -90,12 +93,14 @@ impl Lane {
         }
     }
 
-    /// What a key of it reads as after all that was confirmed; none: it does not exist.
+    /// Returns the expected value of the lane's key of this type after all confirmed writes, or
+    /// `None` if the key should not exist.
     pub fn value(&self, data_type: DataType) -> Option<Value> {
         self.play(&self.applied).read(&self.name, data_type)
     }
 
-    /// Compares what was read with what may be; `lives` tells which replicas have not ended.
+    /// Checks the values in `reading` against the lane's valid states. `is_alive` reports whether a
+    /// replica's unconfirmed writes must have survived.
     pub fn check(&self, reading: &Reading, lives: &dyn Fn(&Place) -> bool) -> Vec<Finding> {
         let read: Values = self.values(|key| reading.get(&key).cloned());
         let allowed = self.allowed(lives);
@@ -108,7 +113,7 @@ impl Lane {
         if allowed.len() == 2 && differing(&allowed[0]).iter().all(|of| !differing(&allowed[1]).contains(of)) {
             return vec![self.torn(&allowed, &read)];
         }
-        let nearest = allowed.iter().min_by_key(|values| differing(values).len()).expect("there is one");
+        let nearest = allowed.iter().min_by_key(|values| differing(values).len()).expect("a lane has a valid state");
         differing(nearest).into_iter().map(|of| self.finding(of, nearest.get(&of), read.get(&of))).collect()
     }
 
@@ -117,7 +122,8 @@ impl Lane {
         DataType::ALL.into_iter().filter_map(of).collect()
     }
 
-    /// The states in which it may be found: one, or that without and that with the write in doubt.
+    /// Returns the valid final states. There are two if the last write may or may not be applied:
+    /// first the state without it, then the state with it.
     fn allowed(&self, lives: &dyn Fn(&Place) -> bool) -> Vec<Values> {
         let of = |steps: &[Step]| {
             let view = self.play(steps);
@@ -137,7 +143,7 @@ impl Lane {
         let mut next = 1;
         for step in steps {
             let first = next;
-            // Its clock goes with its dots.
+            // Use the sequence number as the timestamp too, so that later writes win.
             let mut draft = Draft::new(&view, WRITER, next, next);
             for operation in &step.operations {
                 draft.perform(operation).expect("amounts are small");
@@ -150,12 +156,12 @@ impl Lane {
         view
     }
 
-    /// Some keys are as without the write in doubt, and others as with it.
+    /// Builds the finding for a write in doubt that is visible in only some of its keys.
     fn torn(&self, allowed: &[Values], read: &Values) -> Finding {
         let doubtful = self.doubtful.as_ref().expect("there are two states");
         let with = |of: &&DataType| allowed[1].get(of) == read.get(of) && allowed[0].get(of) != read.get(of);
         let present: Vec<&str> = DataType::ALL.iter().filter(with).map(|of| of.name()).collect();
-        let told = format!("a batch is seen in {} alone: {}", present.join(", "), shown(doubtful));
+        let told = format!("a batch is visible only in {}: {}", present.join(", "), shown(doubtful));
         let (name, data_type) = (self.name.clone(), doubtful.operations[0].data_type);
         Finding::of_key(Kind::Torn, &(name, data_type), told)
     }
@@ -166,7 +172,7 @@ impl Lane {
         let steps = self.applied.iter().chain(&self.doubtful).rev();
         let concerned = steps.filter(|step| step.operations.iter().any(|operation| operation.data_type == of));
         let named: Vec<String> = concerned.take(NAMED).map(shown).collect();
-        let told = format!("{} in place of {}; written last: {}", text(read), text(expected), named.join("; "));
+        let told = format!("{} instead of {}; last writes: {}", text(read), text(expected), named.join("; "));
         Finding::of_key(kind, &(self.name.clone(), of), told)
     }
 
@@ -192,7 +198,7 @@ impl Lane {
         }
     }
 
-    /// Whether this element was ever added to the set of this type.
+    /// Returns whether `element` was ever added to the lane's set of this type.
     fn has_written(&self, of: DataType, element: &Value) -> bool {
         let text = element.to_string();
         let adds = |operation: &Operation| match &operation.deed {
@@ -203,7 +209,7 @@ impl Lane {
     }
 }
 
-/// A write, for people.
+/// Describes a write and its outcome, for use in a finding.
 fn shown(step: &Step) -> String {
     let operation = |operation: &Operation| {
         format!("{} {}", operation.data_type.name(), Value::Object(Map::from_iter(operation.deed.to_json())))
@@ -235,7 +241,8 @@ mod tests {
         operation(DataType::OrSet, Deed::Add(vec![format!("\"{element}\"")]))
     }
 
-    /// A lane in which `b` was added and removed, `a` is left, and two were counted.
+    /// Returns a lane that leaves its set at `a` (after removing `b`), and its counter and register
+    /// at 2.
     fn lane() -> Lane {
         let mut lane = Lane::new("lane".to_owned());
         lane.ended(vec![add("a"), add("b")], confirmed());

@@ -1,30 +1,30 @@
-//! When the broker is in trouble, so that what depends on it is judged accordingly.
+//! Tracks broker outages, so that checks can excuse failures that an outage explains.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Counts beginnings and ends, one after the other: the number is odd while there is an outage.
+/// Counts the starts and ends of broker outages. The count is odd during an outage.
 #[derive(Debug, Default)]
 pub struct Outages(AtomicU64);
 
 impl Outages {
-    /// There is one from now on, until what this gives is dropped.
+    /// Starts an outage, which lasts until the returned guard is dropped.
     pub fn begin(&self) -> Outage<'_> {
         self.0.fetch_add(1, Ordering::SeqCst);
         Outage(self)
     }
 
-    /// How it stands, for [`Self::are_since`].
+    /// Returns the current count, to be passed to [`Self::are_since`] later.
     pub fn count(&self) -> u64 {
         self.0.load(Ordering::SeqCst)
     }
 
-    /// Whether there was one at that time or has been one since.
+    /// Returns whether an outage was active when `count` was read, or has started since.
     pub fn are_since(&self, count: u64) -> bool {
         count % 2 == 1 || self.count() != count
     }
 }
 
-/// An outage.
+/// A guard that marks a broker outage as active until it is dropped.
 #[derive(Debug)]
 pub struct Outage<'a>(&'a Outages);
 

@@ -1,4 +1,4 @@
-//! What a run tells at its end.
+//! The final report of a soak run, as text or JSON.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,100 +9,100 @@ use super::diary::Event;
 use super::finding::Finding;
 use super::sample::{Growth, Sample};
 
-/// Numbers by name and name.
+/// A table of counts, by row name and column name.
 pub type Table = BTreeMap<String, BTreeMap<String, u64>>;
 
-/// Numbers by what they count.
+/// A set of named counters.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Counts(BTreeMap<&'static str, u64>);
 
 impl Counts {
-    /// Counts so many more.
+    /// Adds `more` to the counter `what`.
     pub fn add(&mut self, what: &'static str, more: u64) {
         *self.0.entry(what).or_default() += more;
     }
 
-    /// How many there were.
+    /// Returns the value of the counter `what`, or 0 if it was never incremented.
     pub fn of(&self, what: &str) -> u64 {
         self.0.get(what).copied().unwrap_or(0)
     }
 }
 
-/// How many findings are told to people; JSON has all.
+/// The maximum number of findings in the text report. The JSON report has all of them.
 const FINDINGS_SHOWN: usize = 40;
 
-/// What guards the database in every run.
+/// Describes the durability setup of every run, for the report's first line.
 const GUARANTEE: &str =
     "the broker keeps a log, applications keep their key-value stores, and one native replica is never killed";
 
-/// All that was done, and what came of it.
+/// The statistics and findings of a soak run.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Report {
-    /// What was drawn follows from it.
+    /// The seed from which the operations and faults were generated.
     pub seed: u64,
-    /// How long there was to be load, in seconds.
+    /// The planned duration of the load in seconds.
     pub wanted_seconds: u64,
-    /// How long it took in all, in seconds.
+    /// The actual duration of the run in seconds.
     pub seconds: u64,
-    /// Whether it was ended before its time.
+    /// Whether the run was stopped before its planned end.
     pub was_ended_early: bool,
-    /// What guarded the database.
+    /// A description of the durability setup.
     pub guarantee: &'static str,
-    /// Writes by what they did and how they ended.
+    /// Write counts by data type and outcome.
     pub writes: Table,
-    /// The same by the host that was asked.
+    /// Write counts by host and outcome.
     pub writes_by_host: Table,
-    /// Those of them that were purchases from bounded counters, by host.
+    /// Counts of purchases from bounded counters, by host and outcome.
     pub purchases: Table,
-    /// What the checkpoints saw of bounded counters, triggers and views.
+    /// Statistics on bounded counters, triggers and views, collected at the checkpoints.
     pub programs: Counts,
-    /// Cases by the type of their item, and by whether they test TTLs or retries.
+    /// Counts of scripted cases, by data type and by whether they test TTLs or retries.
     pub cases: Table,
-    /// How often each situation occurred in those cases.
+    /// How often each situation occurred in the scripted cases.
     pub situations: Counts,
-    /// Reads by what they were to show.
+    /// Read counts by checked property and outcome.
     pub reads: Table,
-    /// Faults by host.
+    /// Fault counts by affected group and kind.
     pub faults: Table,
-    /// Lives that there were, by host.
+    /// The number of replicas started, by host.
     pub lives: BTreeMap<String, u64>,
-    /// Checkpoints at which all agreed, and all was compared.
+    /// The number of checkpoints at which the replicas converged and the data was verified.
     pub checkpoints: u64,
-    /// The replicas that agreed at the last one.
+    /// The number of replicas that converged at the last checkpoint.
     pub replicas: u64,
-    /// Keys that were read and compared.
+    /// The number of keys read and verified.
     pub keys: u64,
-    /// Lanes whose state was compared, those read at several hosts several times.
+    /// The number of lanes verified. A lane counts once for each host at which it was read.
     pub lanes: u64,
-    /// What happened, in its order.
+    /// The events of the run in chronological order.
     pub events: Vec<Event>,
-    /// What was not as it must be: nothing, it is hoped.
+    /// The violations detected. Empty if the run passed.
     pub findings: Vec<Finding>,
-    /// How many replicas of each host told which hash of the component.
+    /// The number of replicas by host and by the component hash that they reported.
     pub components: BTreeMap<String, BTreeMap<String, usize>>,
-    /// What must not grow; empty: there were too few samples.
+    /// The result of the leak check for each metric. Empty if there were too few samples.
     pub growth: Vec<Growth>,
-    /// The samples.
+    /// The periodic samples of resource use.
     pub samples: Vec<Sample>,
 }
 
 impl Report {
-    /// One of a run with this seed.
+    /// Creates an empty report for a run with this seed and planned duration.
     pub fn new(seed: u64, wanted_seconds: u64) -> Self {
         Self { seed, wanted_seconds, guarantee: GUARANTEE, ..Self::default() }
     }
 
-    /// How many writes ended so.
+    /// Returns the number of writes with this outcome.
     pub fn ended(&self, outcome: &str) -> u64 {
         self.writes_by_host.values().filter_map(|ended| ended.get(outcome)).sum()
     }
 
-    /// How many faults there were.
+    /// Returns the total number of faults.
     pub fn faults(&self) -> u64 {
         self.faults.values().flat_map(BTreeMap::values).sum()
     }
 
-    /// Whether all hosts tell the same hash of the component.
+    /// Returns whether all replicas reported the same component hash.
     pub fn is_one_component(&self) -> bool {
         let mut hashes: Vec<&String> = self.components.values().flat_map(BTreeMap::keys).collect();
         hashes.sort_unstable();
@@ -110,7 +110,7 @@ impl Report {
         hashes.len() == 1
     }
 
-    /// Whether nothing was found, nothing grows, and there is one component.
+    /// Returns whether the run passed: no findings, no leaks, and the same component on all hosts.
     pub fn is_well(&self) -> bool {
         self.findings.is_empty() && !self.growth.iter().any(Growth::is_growth) && self.is_one_component()
     }
@@ -118,7 +118,7 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let early = if self.was_ended_early { ", ended early" } else { "" };
+        let early = if self.was_ended_early { ", stopped early" } else { "" };
         writeln!(f, "{} s of {} s{early}, seed {}; {}", self.seconds, self.wanted_seconds, self.seed, self.guarantee)?;
         table(f, "writes by type", &self.writes)?;
         table(f, "writes by host", &self.writes_by_host)?;
@@ -131,10 +131,10 @@ impl fmt::Display for Report {
         table(f, "reads", &self.reads)?;
         table(f, "faults", &self.faults)?;
         let lives: Vec<String> = self.lives.iter().map(|(host, lives)| format!("{host} {lives}")).collect();
-        writeln!(f, "\nlives: {}", lives.join(", "))?;
+        writeln!(f, "\nreplicas started: {}", lives.join(", "))?;
         writeln!(
             f,
-            "{} checkpoints, at the last {} replicas agreed; {} keys and {} lanes compared",
+            "{} checkpoints; {} replicas converged at the last; {} keys and {} lanes compared",
             self.checkpoints, self.replicas, self.keys, self.lanes
         )?;
         self.growth(f)?;
@@ -151,7 +151,7 @@ impl fmt::Display for Report {
 impl Report {
     fn growth(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.growth.is_empty() {
-            return writeln!(f, "\ngrowth: {} samples are too few to judge", self.samples.len());
+            return writeln!(f, "\ngrowth: {} samples are too few for a leak check", self.samples.len());
         }
         let width = self.growth.iter().map(|growth| growth.what.len()).max().unwrap_or(0);
         writeln!(
@@ -171,7 +171,7 @@ impl Report {
 
     fn verdict(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.findings.is_empty() {
-            writeln!(f, "\nlost: nothing")?;
+            writeln!(f, "\nno findings")?;
         } else {
             writeln!(f, "\n{} findings; to repeat: --seed {}", self.findings.len(), self.seed)?;
         }
@@ -179,12 +179,12 @@ impl Report {
             writeln!(f, "  {finding}")?;
         }
         if !self.findings.is_empty() {
-            writeln!(f, "\nwhat happened")?;
+            writeln!(f, "\nevent log")?;
             self.events.iter().try_for_each(|event| writeln!(f, "{event}"))?;
         }
         let growth = match self.growth.iter().any(Growth::is_growth) {
             true => "growth",
-            false if self.growth.is_empty() => "growth not judged",
+            false if self.growth.is_empty() => "growth not checked",
             false => "no growth",
         };
         let component = if self.is_one_component() { "one component" } else { "DIFFERENT COMPONENTS" };
@@ -198,7 +198,7 @@ fn table(f: &mut fmt::Formatter<'_>, title: &str, table: &Table) -> fmt::Result 
     columns.sort_unstable();
     columns.dedup();
     if columns.len() > 6 {
-        // Too wide: a row for each pair.
+        // The table is too wide, so print one line per cell.
         writeln!(f, "\n{title}")?;
         for (row, cells) in table {
             for (column, number) in cells {

@@ -1,4 +1,5 @@
-//! A run: load and faults, checkpoints, samples, and the report.
+//! Drives a soak run: starts the load and fault threads, takes samples and checkpoints, and builds
+//! the report.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -20,34 +21,36 @@ use super::settings::Settings;
 use super::watcher::Watcher;
 use crate::chance::Chance;
 
-/// How often it is looked whether something is to be done.
+/// The polling interval of the main loop and the fault threads.
 const TURN: Duration = Duration::from_millis(50);
-/// The time between two lines of progress.
+/// The interval between progress reports.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
-/// How long a client waits longer where it was not served.
+/// The extra delay before a client's next request if its last one was not served.
 const REFUSED_PAUSE: Duration = Duration::from_millis(200);
 
-/// How a run stands.
+/// The progress of a running soak test.
 #[derive(Clone, Debug)]
 pub struct Progress {
-    /// Seconds since it began.
+    /// The seconds since the run began.
     pub second: u64,
-    /// Confirmed writes.
+    /// The number of confirmed writes.
     pub confirmed: u64,
-    /// Writes that are in doubt.
+    /// The number of writes whose outcome is unknown.
     pub in_doubt: u64,
-    /// Faults.
+    /// The number of faults injected.
     pub faults: u64,
-    /// Checkpoints that are over.
+    /// The number of completed checkpoints.
     pub checkpoints: u64,
-    /// What was found.
+    /// The number of violations detected.
     pub findings: usize,
 }
 
-/// Runs it until its time is over or it is told to stop, and tells now and then how it stands.
+/// Runs the soak test until its duration has passed or `stop` is set, calling `on_progress`
+/// periodically.
 ///
 /// # Errors
-/// The cluster cannot be started, or cannot be asked any more. What is found wrong with it is in the report instead.
+/// Fails if the cluster cannot be started or reached. Violations are returned in the report
+/// instead.
 pub fn run(settings: &Settings, stop: &AtomicBool, tell: &mut dyn FnMut(&Progress)) -> Result<Report> {
     let begun = Instant::now();
     let fleet = Fleet::start(settings, Diary::new(begun))?;
@@ -90,11 +93,12 @@ struct Run<'a> {
     settings: &'a Settings,
     begun: Instant,
     fleet: &'a Fleet,
-    /// A client holds its own while it asks; who holds all has nobody ask.
+    /// Each client holds its lock during a request. A checkpoint takes all locks to pause the load.
     sessions: Vec<Mutex<Session>>,
-    /// They stay while others stand still.
+    /// The event stream clients, which keep running during checkpoints.
     watchers: Vec<Watcher>,
-    /// Held while a fault is brought about; who holds it has none come.
+    /// Each scheduler is locked while it injects a fault. A checkpoint takes all locks to pause
+    /// faults.
     faults: [Mutex<Faults>; Whom::ALL.len()],
     ends: AtomicBool,
 }
@@ -107,7 +111,8 @@ impl Run<'_> {
     fn load(&self, session: &Mutex<Session>) {
         loop {
             let mut held = lock(session);
-            // Asked with the lock: who waited for it during the last checkpoint would look for keys that are deleted by then.
+            // Check under the lock. Otherwise a client that waited out the last checkpoint would
+            // read keys that it deleted.
             if self.ends.load(Ordering::Relaxed) {
                 return;
             }
@@ -121,7 +126,7 @@ impl Run<'_> {
     fn trouble(&self, faults: &Mutex<Faults>) {
         loop {
             let mut held = lock(faults);
-            // As with the load.
+            // Check under the lock, so that no fault is injected after the last checkpoint.
             if self.ends.load(Ordering::Relaxed) {
                 return;
             }
@@ -143,7 +148,7 @@ impl Run<'_> {
             let now = Instant::now();
             report.was_ended_early = now < until && stop.load(Ordering::Relaxed);
             if now >= sample {
-                // The broker may be away just now.
+                // Skip a sample that fails, since the broker may be down.
                 report.samples.extend(Sample::take(self.fleet, self.begun));
                 sample = now + settings.sample_every;
             }
@@ -165,15 +170,17 @@ impl Run<'_> {
         Ok(report)
     }
 
-    /// Has load and faults stand still, compares everything, and begins anew. What goes wrong is a finding.
+    /// Pauses load and faults, verifies all data, and starts the next generation. Errors become
+    /// findings.
     fn checkpoint(&self, report: &mut Report, chance: &mut Chance, generation: &mut u64, is_last: bool) {
-        // First, so that load and faults continue while the running cases finish.
+        // Pause the cases first, so that load and faults continue while the running cases finish.
         let _cases = self.fleet.cases.suspend();
         let mut sessions: Vec<MutexGuard<'_, Session>> = self.sessions.iter().map(lock).collect();
         let mut faults = self.faults.each_ref().map(lock);
         faults.iter_mut().for_each(|faults| faults.end(self.fleet));
-        self.fleet.diary.tell("a checkpoint: everything is healed");
-        // What is left of this one, if anything, is not to be taken for something of the next.
+        self.fleet.diary.tell("checkpoint: all faults are healed");
+        // Use new key names, so that leftovers of this generation are not mistaken for data of the
+        // next.
         *generation += 1;
         let judged = self.judge(report, &sessions, chance, is_last);
         let begun =
@@ -211,7 +218,7 @@ impl Run<'_> {
             report.components = components(self.fleet)?;
         }
         for behind in self.watchers.iter().filter_map(|watcher| watcher.await_last(self.fleet).err()) {
-            self.fleet.diary.found(Kind::Wrong, "who follows a counter", format!("{behind:#}"));
+            self.fleet.diary.found(Kind::Wrong, "an event stream client", format!("{behind:#}"));
         }
         report.findings.extend(clear(self.fleet, chance, &report.programs, second)?);
         Ok(())
@@ -226,12 +233,12 @@ impl Run<'_> {
             checkpoints: report.checkpoints,
             findings: report.findings.len(),
         };
-        // Those who are asking just now are counted as well; they take a moment.
+        // Locking waits for each client's current request, so that it is counted too.
         for session in &self.sessions {
             let session = lock(session);
             let ended = |outcome: &str| session.by_host.values().filter_map(|ended| ended.get(outcome)).sum::<u64>();
             progress.confirmed += ended("confirmed");
-            progress.in_doubt += ended("unconfirmed") + ended("unanswered");
+            progress.in_doubt += ended("unconfirmed") + ended("no response");
             progress.findings += session.findings.len();
         }
         progress.faults = self.faults.iter().map(|faults| lock(faults).tally.values().sum::<u64>()).sum();
@@ -260,7 +267,7 @@ impl Run<'_> {
         report.findings.extend(self.fleet.diary.findings());
         report.events = self.fleet.diary.events();
         let bill = self.fleet.functions.standing().bill;
-        // Each invocation ends in a freeze, but for those in which the environment ends.
+        // Every invocation ends with a freeze, unless its environment died.
         let freezes = bill.requests.saturating_sub(bill.died);
         let of_functions = report.faults.entry("lambda".to_owned()).or_default();
         of_functions.insert("freeze by the platform".to_owned(), freezes);

@@ -1,4 +1,5 @@
-//! What must not grow: memory, queues, members. Samples of it, and the verdict on them.
+//! Detects leaks by sampling memory, queues and members during a run, and comparing late samples
+//! with early ones.
 
 use std::time::Instant;
 
@@ -13,42 +14,42 @@ use crate::control::control;
 use crate::platform::Pid;
 use crate::simulation::client::get_request;
 
-/// What was measured at one time.
+/// The resource use of the cluster at one point in time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Sample {
-    /// Seconds since the run began.
+    /// The time of the sample in seconds since the run began.
     pub second: u64,
     /// Resident memory of the native replica that is never killed, in KiB.
     pub first_native_kib: u64,
-    /// That of the largest native replica.
+    /// Resident memory of the largest native replica, in KiB.
     pub native_kib: u64,
-    /// That of the largest environment of functions.
+    /// Resident memory of the largest Lambda environment, in KiB.
     pub lambda_kib: u64,
-    /// That of the largest platform of an application, with all instances in it.
+    /// Resident memory of the largest Spin runtime process, including all its instances, in KiB.
     pub spin_kib: u64,
-    /// What the broker's virtual machine has taken, in KiB.
+    /// Memory allocated by the broker's Erlang VM, in KiB.
     pub broker_kib: u64,
-    /// The cluster's queues.
+    /// The number of the cluster's queues on the broker.
     pub queues: u64,
-    /// How many replicas have begun to live since the run began.
+    /// The number of replicas started since the run began.
     pub lives: u64,
-    /// Messages that lie in its inboxes.
+    /// The total number of messages in the replicas' inboxes.
     pub inbox_messages: u64,
-    /// Members that a replica knows of, the dormant and those that have left included.
+    /// The number of members that one replica knows, including dormant and departed ones.
     pub members: u64,
-    /// Live entries.
+    /// The number of live entries in one replica's store.
     pub entries: u64,
-    /// Writers that a replica has seen.
+    /// The number of writers that one replica tracks.
     pub writers: u64,
-    /// Writers that the cluster has folded and forgotten.
+    /// The number of writers that the cluster has folded (garbage-collected).
     pub folded: u64,
 }
 
 impl Sample {
-    /// Measures.
+    /// Measures the cluster's current resource use.
     ///
     /// # Errors
-    /// The broker or the system does not tell.
+    /// Fails if the broker or a replica cannot be queried.
     pub fn take(fleet: &Fleet, begun: Instant) -> Result<Self> {
         let (natives, spins) = fleet.sizes();
         let resident =
@@ -92,45 +93,46 @@ impl Sample {
         let status = fleet.ask(&target, &get_request("/v1/status"))?.json()?;
         let number = |name: &str| status[name].as_u64().with_context(|| format!("no {name}: {status}"));
         (self.members, self.entries, self.writers) = (number("members")?, number("entries")?, number("writers")?);
-        self.folded = status["folding"]["folded"].as_u64().context("the status tells nothing of folding")?;
+        self.folded = status["folding"]["folded"].as_u64().context("the status has no folding count")?;
         Ok(())
     }
 }
 
-/// The least samples that tell growth from chance, those of the beginning left out.
+/// The minimum number of samples after the warm-up that is needed to distinguish growth from noise.
 const SAMPLES_MIN: usize = 6;
-/// Samples of the beginning, in which everything is started and filled for the first time.
+/// The number of initial samples that are ignored, since processes are still starting and warming
+/// up.
 const WARM_UP: usize = 2;
 
-/// Whether one measure grows.
+/// The result of the leak check for one metric.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Growth {
-    /// What was measured, with its unit.
+    /// The name of the metric, with its unit.
     pub what: &'static str,
-    /// The first sample.
+    /// The value in the first sample.
     pub first: u64,
     /// The median of the samples after the warm-up.
     pub median: u64,
-    /// The last sample.
+    /// The value in the last sample.
     pub last: u64,
-    /// The median of the first third after the warm-up.
+    /// The median of the first third of the samples after the warm-up.
     pub early: u64,
-    /// The median of the last third.
+    /// The median of the last third of the samples.
     pub late: u64,
-    /// What the late median may be at most; none: it is told and not judged.
+    /// The limit for `late`, or `None` if the metric is only reported.
     pub bound: Option<u64>,
-    /// Why that is the bound.
+    /// An explanation of the limit.
     pub reason: &'static str,
 }
 
 impl Growth {
-    /// Whether it grows beyond its bound.
+    /// Returns whether the metric grew beyond its limit.
     pub fn is_growth(&self) -> bool {
         self.bound.is_some_and(|bound| self.late > bound)
     }
 }
 
-/// How a measure is judged.
+/// A sampled metric and the rule that limits its growth.
 struct Measure {
     what: &'static str,
     of: fn(&Sample) -> u64,
@@ -138,20 +140,19 @@ struct Measure {
     reason: &'static str,
 }
 
-/// What the median of the last third may be, by the median or the peak of the first.
+/// Derives the limit for the last third's median from the first third's median or peak.
 enum Bound {
     None,
     ByMedian(fn(u64) -> u64),
     ByPeak(fn(u64) -> u64),
 }
 
-/// Of one replica in one process.
+/// Returns the memory limit for a process with one replica: its early use plus an eighth and 6 MiB.
 fn memory_of_one(early_kib: u64) -> u64 {
     early_kib + early_kib / 8 + (6 << 10)
 }
 
-const MEMORY_OF_ONE: &str = "an eighth and 6 MiB above the first third: state is as large as before, pages are taken in turn, \
-                             and the id of each life that wrote takes some 100 bytes";
+const MEMORY_OF_ONE: &str = "an eighth and 6 MiB above the first third: the state size is constant, but pages are touched gradually and each writer id takes about 100 bytes";
 
 const MEASURES: [Measure; 11] = [
     Measure {
@@ -173,34 +174,34 @@ const MEASURES: [Measure; 11] = [
         reason: MEMORY_OF_ONE,
     },
     Measure {
-        what: "memory of the largest platform for Spin, KiB",
+        what: "memory of the largest Spin runtime, KiB",
         of: |sample| sample.spin_kib,
         bound: Bound::ByMedian(|early| early + early / 4 + (16 << 10)),
-        reason: "a quarter and 16 MiB above the first third: how many instances there are at once varies",
+        reason: "a quarter and 16 MiB above the first third: the number of concurrent instances varies",
     },
     Measure {
         what: "memory of the broker, KiB",
         of: |sample| sample.broker_kib,
         bound: Bound::ByPeak(|early| early + early / 4 + (48 << 10)),
-        reason: "a quarter and 48 MiB above the peak of the first third: it goes up and down between 60 and 400 MB",
+        reason: "a quarter and 48 MiB above the peak of the first third: it fluctuates between 60 and 400 MB",
     },
     Measure {
-        what: "queues beyond one for each recent life",
+        what: "queues, excluding those of recent replicas",
         of: |sample| sample.queues,
         bound: Bound::ByMedian(|early| early + early / 4 + 16),
-        reason: "a quarter and 16 above the first third: those of the dead go within the retention",
+        reason: "a quarter and 16 above the first third: queues of dead replicas expire after the retention",
     },
     Measure {
         what: "messages in inboxes",
         of: |sample| sample.inbox_messages,
         bound: Bound::ByMedian(|early| early + early / 4 + 20_000),
-        reason: "a quarter and 20,000 above the first third: those of the frozen and the dead wait for the retention",
+        reason: "a quarter and 20,000 above the first third: inboxes of frozen and dead replicas fill until they expire",
     },
     Measure {
         what: "members",
         of: |sample| sample.members,
         bound: Bound::ByMedian(|early| early + early / 4 + 32),
-        reason: "a quarter and 32 above the first third: the dead are dropped after the retention",
+        reason: "a quarter and 32 above the first third: dead members are dropped after the retention",
     },
     Measure {
         what: "live entries",
@@ -212,15 +213,17 @@ const MEASURES: [Measure; 11] = [
         what: "writers",
         of: |sample| sample.writers,
         bound: Bound::None,
-        reason: "not judged: those that wrote during an outage are kept for a week",
+        reason: "not checked: writers that wrote during an outage are kept for a week",
     },
     Measure { what: "folded writers", of: |sample| sample.folded, bound: Bound::None, reason: "they take no memory" },
 ];
 
-/// The queue of a life is there for the retention after its end, and a sample is taken each minute.
+/// How long a stopped replica's queue may still be counted, in seconds: the retention plus one
+/// sampling interval.
 const RECENT_S: u64 = 2 * Settings::RETENTION_S;
 
-/// The samples without the queues that recent lives account for: how many of those there are depends on how fast the machine is.
+/// Subtracts the queues of recently started replicas from the samples, since their number depends
+/// on the speed of the machine.
 fn without_recent(samples: &[Sample]) -> Vec<Sample> {
     let lives_at = |second: u64| {
         let before = samples.iter().rev().find(|sample| sample.second <= second);
@@ -233,7 +236,7 @@ fn without_recent(samples: &[Sample]) -> Vec<Sample> {
     samples.iter().map(rest).collect()
 }
 
-/// Judges samples; empty: they are too few.
+/// Runs the leak check on every metric. Returns an empty list if there are too few samples.
 pub fn judge(samples: &[Sample]) -> Vec<Growth> {
     let samples = &without_recent(samples)[..];
     let warm = samples.get(WARM_UP..).unwrap_or_default();
@@ -280,7 +283,7 @@ mod tests {
         let grows = |samples: &[Sample]| judge(samples).iter().any(Growth::is_growth);
         assert!(grows(&samples(60, |at| 40_000 + at * 1_000)));
         assert!(!grows(&samples(60, |at| 40_000 + (at % 7) * 1_000)));
-        // A start that takes long is none.
+        // Growth during the warm-up is not a leak.
         assert!(!grows(&samples(60, |at| if at < 2 { 1_000 } else { 60_000 })));
     }
 
@@ -301,7 +304,7 @@ mod tests {
             (0..60).map(sample).collect()
         };
         let grows = |samples: &[Sample]| judge(samples).iter().any(Growth::is_growth);
-        // Later there are five times as many lives a minute.
+        // In the second half, replicas start five times as often.
         let faster = |at: u64| if at < 30 { 10 * at } else { 300 + 50 * (at - 30) };
         assert!(!grows(&queues(|at| if at < 30 { 20 } else { 100 }, faster)));
         assert!(grows(&queues(|at| 20 + 2 * at, |at| 10 * at)));

@@ -1,54 +1,55 @@
-//! How large a cluster is, and how long it is troubled.
+//! The configuration of a soak run: cluster size, load, fault rates and duration.
 
 use std::time::Duration;
 
 use super::faults::Kind;
 use crate::chance::Chance;
 
-/// What a run goes by.
+/// The configuration of a soak run.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// Decides all that is drawn.
+    /// The seed for all random choices.
     pub seed: u64,
-    /// How long there is load.
+    /// The total duration of the load.
     pub lasts: Duration,
-    /// How long there is load between two checkpoints.
+    /// The duration of the load between two checkpoints.
     pub checkpoint_every: Duration,
-    /// The time from one sample of memory and queues to the next.
+    /// The interval between samples of resource use.
     pub sample_every: Duration,
-    /// How many native replicas there are, at least 2: the first is never killed.
+    /// The number of native replicas. At least 2, since the first is never killed.
     pub natives: usize,
-    /// How many functions there are at a time.
+    /// The number of concurrent Lambda environments.
     pub functions: usize,
-    /// How many applications there are, each with instances of its own.
+    /// The number of Spin applications, each of which runs several instances.
     pub applications: usize,
-    /// How many clients write.
+    /// The number of clients that generate the main load.
     pub clients: usize,
-    /// How many clients run cases with TTLs.
+    /// The number of clients that run scripted cases with TTLs.
     pub ttl_clients: u32,
-    /// How many clients run cases with retries.
+    /// The number of clients that run scripted cases with retries.
     pub retry_clients: u32,
-    /// How many others follow a value as it changes.
+    /// The number of clients that follow a counter through an event stream.
     pub watchers: usize,
-    /// How long a client waits between two requests, on average.
+    /// The mean delay between two requests of a client.
     pub pause: Duration,
-    /// Which kinds of faults there are.
+    /// The kinds of faults to inject.
     pub kinds: Vec<&'static Kind>,
-    /// The time between two faults of replicas, on average.
+    /// The mean interval between replica faults.
     pub fault_every: Duration,
-    /// That between the end of one of the broker's and the next.
+    /// The mean interval from the end of one broker fault to the next.
     pub broker_every: Duration,
-    /// That between two restarts of the replicas that only folders bring back.
+    /// The mean interval between restarts of the recovery cluster.
     pub folders_every: Duration,
-    /// From how many awake replicas on one joins the writes of all.
+    /// The number of awake replicas above which a combiner is used.
     pub combine_above: u64,
 }
 
 impl Settings {
-    /// How long the absent are remembered: short, so that a run sees the queues of the dead go.
+    /// The replicas' retention in seconds. It is short, so that queues of dead replicas expire
+    /// during a run.
     pub const RETENTION_S: u64 = 60;
 
-    /// Those of a soak.
+    /// Returns the settings for a full soak run.
     pub fn soak(seed: u64, lasts: Duration) -> Self {
         Self {
             seed,
@@ -71,12 +72,12 @@ impl Settings {
         }
     }
 
-    /// Those of a test: half a minute of load, with the kinds of faults that fit into it.
+    /// Returns the settings for the short integration test: 40 s of load, without the long faults.
     pub fn short(seed: u64) -> Self {
         let lasts = Duration::from_secs(40);
         let kinds = Kind::all().into_iter().filter(|kind| !kind.is_long).collect();
         Self {
-            // None but the last.
+            // The interval exceeds the run, so that only the final checkpoint takes place.
             checkpoint_every: Duration::from_secs(3_600),
             clients: 6,
             pause: Duration::from_millis(50),

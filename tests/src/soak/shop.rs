@@ -1,5 +1,5 @@
-//! Bounded counters that clients buy from until they are sold out. A purchase is a batch of a decrement and a receipt, so
-//! that the receipts tell which purchases in doubt are applied.
+//! The bounded counter workload: clients buy from counters until they are sold out. A purchase is a
+//! batch of a decrement and a receipt, so the receipts show which purchases were applied.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -20,18 +20,19 @@ use super::write::{Due, Host, Made, Outcome};
 use crate::chance::Chance;
 use crate::simulation::client::read_request;
 
-/// How many counters there are: more than a round sells out.
+/// The number of bounded counters, which is more than one round sells out.
 const COUNTERS: u64 = 24;
-/// How long it may take until the lease of a dead replica is over, if its clock was ahead too.
+/// The time allowed for a dead replica's counter lease to expire, even if its clock was ahead.
 const PATIENCE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(500);
 
-/// What a counter holds at first. The first are small, so that a short run sells some out.
+/// Returns a counter's initial value. The first counters are small, so that a short run sells some
+/// out.
 fn supply(counter: u64) -> u64 {
     3 * (counter + 1)
 }
 
-/// How the names of the counters begin.
+/// Returns the name prefix of a generation's bounded counters.
 pub fn prefix(generation: u64) -> String {
     format!("g{generation}.shop.")
 }
@@ -44,12 +45,12 @@ fn receipts_key(generation: u64) -> Key {
     (format!("g{generation}.receipts"), DataType::GSet)
 }
 
-/// All keys of a generation's shop.
+/// Returns the keys of a generation's bounded counters and of its set of receipts.
 pub fn keys(generation: u64) -> impl Iterator<Item = Key> {
     (0..COUNTERS).map(move |counter| key(generation, counter)).chain([receipts_key(generation)])
 }
 
-/// A purchase that is to be made.
+/// A purchase that has not been sent yet.
 #[derive(Clone, Copy, Debug)]
 pub struct Order {
     receipt: u64,
@@ -58,7 +59,7 @@ pub struct Order {
 }
 
 impl Order {
-    /// The request that makes it.
+    /// Builds the batch request for the purchase.
     pub fn request(self, generation: u64) -> Request {
         let batch = json!([
             {"type": "bcounter", "key": key(generation, self.counter).0, "decrement": self.amount},
@@ -80,17 +81,17 @@ pub struct Shop(Mutex<Books>);
 
 #[derive(Debug, Default)]
 struct Books {
-    /// The first counter that is not known to be sold out.
+    /// The index of the first counter that is not known to be sold out.
     on_sale: u64,
     receipts: u64,
     purchases: Vec<(Order, Made)>,
 }
 
 impl Shop {
-    /// Fills the counters of a generation at the replica with this URL.
+    /// Stocks the counters of a generation through the replica at `url`.
     ///
     /// # Errors
-    /// It does not take them.
+    /// Fails if the replica rejects the write.
     pub fn open(&self, url: &str, generation: u64) -> Result<()> {
         *self.books() = Books::default();
         let fill =
@@ -98,20 +99,21 @@ impl Shop {
         stock::write(url, &(0..COUNTERS).map(fill).collect())
     }
 
-    /// Draws a counter to buy from. Now and then it is one that is sold out, which a replica that lags may not know.
+    /// Picks a counter to buy from. Sometimes picks one that is sold out, which a lagging replica
+    /// may not know yet.
     pub fn draw(&self, chance: &mut Chance) -> u64 {
         let back = if chance.below(4) == 0 { 1 + chance.below(3) } else { 0 };
         self.books().on_sale.saturating_sub(back)
     }
 
-    /// An order with a receipt of its own.
+    /// Creates an order with a unique receipt number.
     pub fn order(&self, counter: u64, amount: u64) -> Order {
         let mut books = self.books();
         books.receipts += 1;
         Order { receipt: books.receipts, counter, amount }
     }
 
-    /// Takes note of how a purchase ended, and whether it was refused as `insufficient`.
+    /// Records a purchase's outcome, and whether it was rejected as `insufficient`.
     pub fn ended(&self, order: Order, made: Made, was_insufficient: bool) {
         let mut books = self.books();
         if was_insufficient && order.amount == 1 && order.counter == books.on_sale {
@@ -120,16 +122,18 @@ impl Shop {
         books.purchases.push((order, made));
     }
 
-    /// Buys what is left and not locked of the counters that were on sale, at one host after the other. All must agree before.
+    /// Buys the remaining unlocked stock of every counter that was on sale, rotating through the
+    /// hosts. The replicas must have converged.
     ///
     /// # Errors
-    /// A replica does not answer.
+    /// Fails if a replica does not respond.
     pub fn sell_off(&self, fleet: &Fleet, chance: &mut Chance, counts: &mut Counts) -> Result<()> {
         let (on_sale, until) = (self.books().on_sale, Instant::now() + PATIENCE);
         let mut hosts = Host::ALL;
         chance.shuffle(&mut hosts);
         for (counter, host) in (0..=on_sale).zip(hosts.into_iter().cycle()) {
-            let target = fleet.pick(host, chance).with_context(|| format!("there is no {} to ask", host.name()))?;
+            let target =
+                fleet.pick(host, chance).with_context(|| format!("no {} replica is available", host.name()))?;
             let (name, data_type) = key(fleet.generation(), counter);
             let mut ended = "counters sold out under load";
             loop {
@@ -144,7 +148,11 @@ impl Shop {
                 ended = "counters sold out at a checkpoint";
                 let Err(refusal) = self.buy(fleet, &target, self.order(counter, free)) else { continue };
                 if Instant::now() >= until {
-                    fleet.diary.found(Kind::Unsold, &name, format!("{target:?} reads {told}, and answers {refusal:#}"));
+                    fleet.diary.found(
+                        Kind::Unsold,
+                        &name,
+                        format!("{target:?} reads {told}, but a purchase fails with {refusal:#}"),
+                    );
                     break;
                 }
                 thread::sleep(POLL);
@@ -161,7 +169,7 @@ impl Shop {
         bought
     }
 
-    /// Compares what was read with the purchases.
+    /// Checks the counters and receipts in `reading` against the recorded purchases.
     pub fn check(&self, generation: u64, reading: &Reading, lives: &dyn Fn(&Place) -> bool) -> Vec<Finding> {
         let receipts = reading.get(&receipts_key(generation)).and_then(Value::as_array);
         let receipts: BTreeSet<u64> = receipts.into_iter().flatten().filter_map(Value::as_u64).collect();
@@ -173,12 +181,14 @@ impl Shop {
             for (Order { receipt, amount, .. }, made) in books.purchases.iter().filter(|it| it.0.counter == counter) {
                 let is_there = receipts.contains(receipt);
                 match made.outcome.due(lives) {
-                    Due::Applied if !is_there => found(Kind::Lost, format!("receipt {receipt} is not there: {made}")),
-                    Due::NotApplied if is_there => found(Kind::Surplus, format!("receipt {receipt} is there: {made}")),
+                    Due::Applied if !is_there => found(Kind::Lost, format!("receipt {receipt} is missing: {made}")),
+                    Due::NotApplied if is_there => {
+                        found(Kind::Surplus, format!("receipt {receipt} is unexpectedly present: {made}"))
+                    }
                     Due::Applied | Due::NotApplied | Due::Either => {}
                 }
                 applied += if is_there { *amount } else { 0 };
-                // A buyer who was told so has bought, even if the decrement is lost.
+                // A confirmed purchase counts as sold, even if its decrement was lost.
                 if is_there || matches!(made.outcome, Outcome::Confirmed { .. }) {
                     sales.push((*amount, made));
                 }
@@ -190,7 +200,7 @@ impl Shop {
             }
             let (value, left) = (reading.get(&key).unwrap_or(&Value::Null), supply.saturating_sub(applied));
             if *value != left {
-                found(Kind::Wrong, format!("it is {value}, and the receipts leave {left} of {supply}"));
+                found(Kind::Wrong, format!("the value is {value}, but the receipts leave {left} of {supply}"));
             }
         }
         findings
@@ -207,7 +217,8 @@ mod tests {
 
     const CONFIRMED: Outcome = Outcome::Confirmed { token: None };
 
-    /// What is found after these purchases from the first counter, which holds 3. Their receipts count from 1.
+    /// Returns the findings after these purchases from the first counter, which holds 3. Receipts
+    /// are numbered from 1.
     fn found(purchases: &[(u64, Outcome)], receipts: &[u64], value: u64) -> Vec<Kind> {
         let shop = Shop::default();
         for (amount, outcome) in purchases {

@@ -1,5 +1,5 @@
-//! Keys that every replica has had since before the load began, and that nobody changes: whoever says that one does not exist,
-//! and not that it lacks a part of the database, takes what it has for the whole.
+//! Canary keys, which are written before the load starts and never change. A replica that returns
+//! 404 for one without `dayfly-complete: false` has mistaken a partial database for a complete one.
 
 use std::time::{Duration, Instant};
 
@@ -11,75 +11,78 @@ use serde_json::{Value, json};
 use super::finding::Key;
 use crate::client::Client;
 
-/// How many there are.
+/// The number of canary keys per generation.
 const KEYS: u64 = 100;
-/// For how long a newcomer is asked, and how often at least.
+/// The maximum time for which a newly started replica is probed. Until then, it gets at least
+/// `PROBES_MIN` reads.
 const NEWCOMER: Duration = Duration::from_secs(2);
 const QUESTIONS_MIN: usize = 20;
 
-/// One of the keys of a generation.
+/// Returns one of a generation's canary keys. `number` wraps around.
 pub fn key(generation: u64, number: u64) -> Key {
     (format!("g{generation}.stock.{}", number % KEYS), DataType::LwwRegister)
 }
 
-/// All of them.
+/// Returns all canary keys of a generation.
 pub fn keys(generation: u64) -> impl Iterator<Item = Key> {
     (0..KEYS).map(move |number| key(generation, number))
 }
 
-/// Writes them.
+/// Writes a generation's canary keys.
 ///
 /// # Errors
-/// The replica at this URL does not take them.
+/// Fails if the replica at `url` rejects the write.
 pub fn lay(url: &str, generation: u64) -> Result<()> {
     let set = |(name, data_type): Key| json!({"type": data_type.name(), "key": name, "set": name});
     write(url, &keys(generation).map(set).collect())
 }
 
-/// Applies a batch.
+/// Sends a batch of operations to the replica at `url`.
 ///
 /// # Errors
-/// It is not answered with success.
+/// Fails unless the response is a success.
 pub fn write(url: &str, batch: &Value) -> Result<()> {
     send(url, "POST", "/v1/batch", batch)
 }
 
-/// Makes a request with this body.
+/// Sends a request with a JSON body to the replica at `url`.
 ///
 /// # Errors
-/// It is not answered with success.
+/// Fails unless the response is a success.
 pub fn send(url: &str, method: &str, path: &str, body: &Value) -> Result<()> {
     let headers = [("content-type".to_owned(), b"application/json".to_vec())];
     let answer = Client::new(url)?.send(method, path, &headers, body.to_string().as_bytes())?;
     success(answer).with_context(|| format!("{method} {url}{path}"))
 }
 
-/// Demands success.
+/// Checks that a response has status 200 or 204.
 ///
 /// # Errors
-/// The answer's status and body.
+/// Returns the status and body of any other response.
 pub fn success(answer: Answer) -> Result<()> {
     ensure!(matches!(answer.status, 200 | 204), "{} {}", answer.status, String::from_utf8_lossy(&answer.body));
     Ok(())
 }
 
-/// Whether this answer to a read of a key that exists says that there is none.
+/// Returns whether a response claims that the key does not exist: 404 without `dayfly-complete:
+/// false`.
 pub fn is_denial(answer: &Answer) -> bool {
     answer.status == 404 && answer.header("dayfly-complete") != Some("false")
 }
 
-/// What a replica denied, and what it told of itself right after the first time.
+/// Existing keys that a replica wrongly reported as missing.
 pub struct Denial {
-    /// The keys.
+    /// The names of the keys.
     pub names: Vec<String>,
-    /// Its status.
+    /// The replica's status right after the first wrong response.
     pub status: Value,
 }
 
-/// Asks a replica that was just started for keys that exist, until it says that it is complete.
+/// Reads existing keys from a newly started replica until it has bootstrapped. Returns the keys
+/// that it wrongly reported as missing, if any.
 ///
 /// # Errors
-/// It cannot be asked.
+/// Fails if the replica does not respond.
 pub fn ask_newcomer(url: &str, keys: impl Iterator<Item = Key>) -> Result<Option<Denial>> {
     let (begun, mut denial) = (Instant::now(), None);
     let mut client = Client::new(url)?;

@@ -1,4 +1,5 @@
-//! When replicas were away or had a wrong clock, in milliseconds since 1970.
+//! Records when replicas were down, frozen or had a wrong clock, for the TTL oracle. Times are in
+//! Unix milliseconds.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -8,14 +9,14 @@ use dayfly_engine::world::system_now_ms;
 /// A closed interval of wall-clock time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
-    /// Its start.
+    /// The start of the interval in Unix milliseconds.
     pub from_ms: u64,
-    /// Its end.
+    /// The end of the interval in Unix milliseconds.
     pub to_ms: u64,
 }
 
 impl Span {
-    /// The interval from `from_ms` until now.
+    /// Returns the interval from `from_ms` until now.
     pub fn since(from_ms: u64) -> Self {
         Self { from_ms, to_ms: system_now_ms() }
     }
@@ -25,7 +26,7 @@ impl Span {
     }
 }
 
-/// The faults that matter for TTLs.
+/// The intervals of the faults that can affect TTLs: replica absences and wrong clocks.
 #[derive(Debug, Default)]
 pub struct Timeline {
     absences: Mutex<Vec<Span>>,
@@ -33,12 +34,12 @@ pub struct Timeline {
 }
 
 impl Timeline {
-    /// Records that a replica has just returned with the state that it had `away` ago.
+    /// Records that a replica has just returned after being down or frozen for `away`.
     pub fn returned_after(&self, away: Duration) {
         lock(&self.absences).push(Span::since(system_now_ms() - away.as_millis() as u64));
     }
 
-    /// Whether a replica was away for all of `span` and returned afterwards.
+    /// Returns whether some replica was down or frozen for all of `span`, and came back afterwards.
     pub fn was_replica_away(&self, span: Span) -> bool {
         lock(&self.absences).iter().any(|away| away.from_ms <= span.from_ms && span.to_ms <= away.to_ms)
     }
@@ -51,13 +52,13 @@ impl Timeline {
         spans.len() - 1
     }
 
-    /// Records that the replica has stopped. If its clock was ahead, so are the hybrid logical
-    /// clocks of the others, until real time has caught up.
+    /// Records that the replica with the wrong clock has stopped. A clock that was ahead has also
+    /// advanced the other replicas' hybrid logical clocks, so the interval is extended by `ahead`.
     pub fn end_wrong_clock(&self, index: usize, ahead: Duration) {
         lock(&self.wrong_clocks)[index].to_ms = system_now_ms() + ahead.as_millis() as u64;
     }
 
-    /// Whether some clock was wrong at any time in `span`.
+    /// Returns whether any replica's clock was wrong at some time in `span`.
     pub fn was_clock_wrong(&self, span: Span) -> bool {
         lock(&self.wrong_clocks).iter().any(|wrong| wrong.overlaps(span))
     }

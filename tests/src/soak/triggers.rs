@@ -1,5 +1,6 @@
-//! Triggers that wait for the counter that all clients increment. At each of a series of bounds one increments a counter of
-//! its own, and one calls the soak's server.
+//! The trigger workload. Its triggers watch the counter that all clients increment. At each of a
+//! series of thresholds, one trigger increments a dedicated counter and another calls the webhook
+//! server.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -17,21 +18,22 @@ use super::report::Counts;
 use super::{cases, crowd, stock, views};
 use crate::simulation::client::read_request;
 
-/// How many bounds there are. A round on a busy machine does not reach the last.
+/// The number of thresholds. On a busy machine, a round does not reach the last one.
 const STEPS: u64 = 18;
-/// How long triggers may take once all is healed. Each attempt that died with its replica doubles the pause.
+/// The time allowed for triggers to finish after all faults are healed. It is long because each
+/// attempt that dies with its replica doubles the retry delay.
 const PATIENCE: Duration = Duration::from_secs(150);
 const POLL: Duration = Duration::from_millis(200);
 
-/// The triggers as `GET /v1/triggers` lists them, by name.
+/// The entries of `GET /v1/triggers`, by trigger name.
 pub type Listing = BTreeMap<String, Value>;
 
-/// The first are low, so that a short run reaches some.
+/// Returns threshold number `step`. The first thresholds are low, so that a short run reaches some.
 fn bound(step: u64) -> u64 {
     40 * (step + 1) * (step + 1)
 }
 
-/// The name of the trigger that writes, and of the counter that it increments.
+/// Returns the name of the writing trigger for `step`, which is also the name of its counter.
 fn writer(generation: u64, step: u64) -> String {
     format!("g{generation}.write.{step}")
 }
@@ -40,15 +42,16 @@ fn caller(generation: u64, step: u64) -> String {
     format!("g{generation}.call.{step}")
 }
 
-/// All keys that a generation's triggers may write.
+/// Returns all keys that a generation's triggers may write.
 pub fn keys(generation: u64) -> impl Iterator<Item = Key> {
     (0..STEPS).map(move |step| (writer(generation, step), DataType::GCounter))
 }
 
-/// Defines those of a generation at the replica with this URL. Every other pair waits for the counter through a view.
+/// Defines a generation's triggers at the replica at `url`. The triggers of every second threshold
+/// watch the counter through a view.
 ///
 /// # Errors
-/// It does not take them.
+/// Fails if the replica rejects a definition.
 pub fn define(url: &str, generation: u64, callee: &Callee) -> Result<()> {
     *callee.log() = Log::default();
     for step in 0..STEPS {
@@ -65,20 +68,21 @@ pub fn define(url: &str, generation: u64, callee: &Callee) -> Result<()> {
     Ok(())
 }
 
-/// Lists the triggers, except those of the current cases, which have their own oracle.
+/// Lists the triggers, except those of the scripted cases, which have a separate oracle.
 ///
 /// # Errors
-/// The replica does not respond.
+/// Fails if the replica does not respond.
 pub fn list(fleet: &Fleet, target: &Target) -> Result<Listing> {
     let (mut listing, of_cases) = (definitions(fleet, target, "trigger")?, cases::prefix(fleet.generation()));
     listing.retain(|name, _| !name.starts_with(&of_cases));
     Ok(listing)
 }
 
-/// Waits until all that are due are done, and no other is under way. What is late even then is left to [`check`].
+/// Waits until every trigger is either done or below its threshold. On timeout it returns anyway,
+/// and [`check`] reports the late triggers.
 ///
 /// # Errors
-/// The replica does not answer.
+/// Fails if the replica does not respond.
 pub fn await_done(fleet: &Fleet, target: &Target) -> Result<()> {
     let until = Instant::now() + PATIENCE;
     let counter = read_request(&crowd::common_name(fleet.generation()), DataType::GCounter);
@@ -93,10 +97,10 @@ pub fn await_done(fleet: &Fleet, target: &Target) -> Result<()> {
     Ok(())
 }
 
-/// Compares the states of the triggers, their writes and their calls with the counter.
+/// Checks the triggers' states, writes and calls against the watched counter.
 ///
-/// Between the counter's value and the ceiling a trigger may have fired or not: an increment may have died with the only
-/// replica that saw it.
+/// A trigger whose threshold lies between the counter's value and the sum of all increments sent
+/// may or may not have fired, because an increment may have died with the only replica that saw it.
 pub fn check(generation: u64, reading: &Reading, listing: &Listing, log: &Log) -> Vec<Finding> {
     let number = |name: String| reading.get(&(name, DataType::GCounter)).and_then(Value::as_u64).unwrap_or(0);
     let count = number(crowd::common_name(generation));
@@ -111,34 +115,34 @@ pub fn check(generation: u64, reading: &Reading, listing: &Listing, log: &Log) -
         for (name, told, has_acted) in [(&writer, &of_writer, writes > 0), (&caller, &of_caller, is_accepted)] {
             let is_done = told["state"] == "done";
             if told.is_null() {
-                found(name, Kind::Lost, "its definition is not there".to_owned());
+                found(name, Kind::Lost, "the definition is missing".to_owned());
             } else if !has_acted && (is_done || count >= bound) {
-                found(name, Kind::Lost, format!("it has not acted, and the counter is {count}: {told}"));
+                found(name, Kind::Lost, format!("did not fire, although the counter is {count}: {told}"));
             } else if !is_done && count >= bound {
-                found(name, Kind::Wrong, format!("it has acted, and is not done: {told}"));
+                found(name, Kind::Wrong, format!("fired, but is not marked as done: {told}"));
             }
         }
         if writes > 1 {
-            found(&writer, Kind::CountedTwice, format!("it has written {writes} times"));
+            found(&writer, Kind::CountedTwice, format!("wrote {writes} times"));
         }
         if writes > 0 && log.ceiling < bound {
-            found(&writer, Kind::Surplus, format!("it has written at {} at most, before {bound}", log.ceiling));
+            found(&writer, Kind::Surplus, format!("wrote when the counter was at most {}, below {bound}", log.ceiling));
         }
         if let Some(Call { ceiling, .. }) = calls.iter().find(|call| call.ceiling < bound) {
-            found(&caller, Kind::Surplus, format!("it has called at {ceiling} at most, before {bound}"));
+            found(&caller, Kind::Surplus, format!("called when the counter was at most {ceiling}, below {bound}"));
         }
         let id = &of_caller["id"];
         if let Some(call) = calls.iter().find(|call| call.id != *id || call.key.as_deref() != id.as_str()) {
-            found(&caller, Kind::Wrong, format!("its id is {id}, and there was {call:?}"));
+            found(&caller, Kind::Wrong, format!("has id {id}, but the server received {call:?}"));
         }
     }
     for name in strangers.keys() {
-        found(name, Kind::Resurrected, "it is there, and was not defined since all was deleted".to_owned());
+        found(name, Kind::Resurrected, "exists, but was not defined since the last deletion".to_owned());
     }
     findings
 }
 
-/// Adds what the triggers of a generation have done.
+/// Adds a generation's trigger statistics to `counts`.
 pub fn count(generation: u64, reading: &Reading, log: &Log, counts: &mut Counts) {
     counts.add("triggers defined", 2 * STEPS);
     counts.add(WRITTEN, keys(generation).filter(|key| reading.contains_key(key)).count() as u64);
@@ -150,14 +154,14 @@ pub fn count(generation: u64, reading: &Reading, log: &Log, counts: &mut Counts)
     }
 }
 
-/// What the report calls the triggers that have written.
+/// The name of the report's counter for triggers that have written.
 pub const WRITTEN: &str = "triggers that wrote";
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// A round in which the counter has reached the first bound and not the second.
+    /// The inputs of `check` for a round in which the counter has reached only the first threshold.
     struct Round {
         reading: Reading,
         listing: Listing,

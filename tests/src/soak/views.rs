@@ -1,5 +1,6 @@
-//! Views of what the clients write. Each replica keeps its own results, so equal roots say nothing of them: they are read
-//! at every node and application, and at a function.
+//! The view workload. Each replica computes view results locally, so equal state digests do not
+//! imply equal views. They are therefore read at every node, at every Spin application and at one
+//! function.
 
 use anyhow::Result;
 use dayfly_core::cell::DataType;
@@ -13,12 +14,13 @@ use super::write::Host;
 use super::{crowd, shop, stock};
 use crate::simulation::client::get_request;
 
-/// The name of the view whose value is the counter that all clients increment.
+/// Returns the name of the view whose value is the counter that all clients increment.
 pub fn total_name(generation: u64) -> String {
     format!("g{generation}.total")
 }
 
-/// The views of a generation: name, definition, and the value that follows from these keys.
+/// Returns a generation's views, each as its name, its definition and the value expected for
+/// `reading`.
 fn views(generation: u64, reading: &Reading) -> [(String, Value, Value); 3] {
     let positive = |data_type: DataType| {
         let of_type = reading.iter().filter(move |((_, other), _)| *other == data_type);
@@ -46,19 +48,19 @@ fn views(generation: u64, reading: &Reading) -> [(String, Value, Value); 3] {
     ]
 }
 
-/// Defines those of a generation at the replica with this URL.
+/// Defines a generation's views at the replica at `url`.
 ///
 /// # Errors
-/// It does not take them.
+/// Fails if the replica rejects a definition.
 pub fn define(url: &str, generation: u64) -> Result<()> {
     let define = |(name, definition, _)| stock::send(url, "PUT", &format!("/v1/views/{name}"), &definition);
     views(generation, &Reading::new()).into_iter().try_for_each(define)
 }
 
-/// Compares the views everywhere with a reading of all keys that they are made of.
+/// Checks the views at each replica against the values of their source keys in `reading`.
 ///
 /// # Errors
-/// A replica does not answer.
+/// Fails if a replica does not respond.
 pub fn check(fleet: &Fleet, reading: &Reading, counts: &mut Counts, second: u64) -> Result<Vec<Finding>> {
     let (views, mut findings) = (views(fleet.generation(), reading), Vec::new());
     for target in Host::ALL.into_iter().flat_map(|host| fleet.targets(host)) {
@@ -66,7 +68,7 @@ pub fn check(fleet: &Fleet, reading: &Reading, counts: &mut Counts, second: u64)
             let told = ask(fleet, &target, &get_request(&format!("/v1/views/{name}")))?.json()?;
             counts.add("views compared", 1);
             if told["value"] != *expected {
-                let told = format!("the keys say {expected}, and it is {told}");
+                let told = format!("expected {expected} from the keys, got {told}");
                 let finding = Finding::of(Kind::Wrong, format!("view {name}"), told);
                 findings.push(finding.found(&format!("{:?}", target.place()), second));
             }

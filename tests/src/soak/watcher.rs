@@ -1,5 +1,5 @@
-//! Clients that follow a value as it changes. Whoever serves them is frozen, ended and killed; they go on at another replica, as a
-//! browser does, and have the last value at the end.
+//! Clients that follow a counter through an event stream. When their replica is frozen, stopped or
+//! killed, they reconnect to another, as a browser does. They must end up with the final value.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Shutdown, TcpStream};
@@ -20,54 +20,56 @@ use super::write::Host;
 use crate::chance::Chance;
 use crate::client::Client;
 
-/// A stream without news has a comment every 15 s. One that is silent for longer is given up.
+/// The read timeout of a stream. An idle stream carries a keep-alive comment every 15 s.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// How long a client waits before it follows again, as browsers are told to.
+/// The delay before reconnecting, which matches the `retry` value that the server sends to
+/// browsers.
 const RETRY: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(20);
 
-/// A client that follows the counter that all write to.
+/// A client that follows the counter that all clients increment.
 #[derive(Debug, Default)]
 pub struct Watcher(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// Whose counter it follows.
+    /// The generation whose counter is being followed.
     generation: u64,
-    /// The last event: its id and its value.
+    /// The id and value of the last event received.
     last: Option<(String, Value)>,
-    /// What it reads from, so that others can end that.
+    /// A handle to the open connection, so that another thread can close it.
     stream: Option<TcpStream>,
     tally: Tally,
 }
 
 impl Watcher {
-    /// Follows until the run ends.
+    /// Follows the counter, reconnecting to random replicas, until the run ends.
     pub fn follow(&self, fleet: &Fleet, mut chance: Chance, ends: &AtomicBool) {
         while !ends.load(Ordering::Relaxed) {
             let host = [Host::Native, Host::Spin][chance.below(2) as usize];
             if let Some(Target::Http { url, .. }) = fleet.pick(host, &mut chance) {
-                let ended = self.read(fleet, &url).map_or("broken off", |()| "ended");
-                count(&mut self.state().tally, "streams of events", ended);
+                let ended = self.read(fleet, &url).map_or("interrupted", |()| "ended");
+                count(&mut self.state().tally, "event streams", ended);
             }
             thread::sleep(RETRY);
         }
     }
 
-    /// Has it begin anew with whatever is to be followed then.
+    /// Closes the current stream, so that the watcher reconnects and follows the current
+    /// generation.
     pub fn interrupt(&self) {
         if let Some(stream) = self.state().stream.take() {
-            // It may have ended by itself.
+            // Ignore errors, since the connection may be closed already.
             let _ = stream.shutdown(Shutdown::Both);
         }
     }
 
-    /// Waits until it has the value that a replica tells.
+    /// Waits until the watcher has received the value that the first native replica holds.
     ///
     /// # Errors
-    /// It still has another one.
+    /// Fails if the watcher still has a different value after the timeout.
     pub fn await_last(&self, fleet: &Fleet) -> Result<()> {
-        let url = fleet.native(0).node.as_ref().context("the first native replica is never ended")?.url().to_owned();
+        let url = fleet.native(0).node.as_ref().context("the first native replica is never stopped")?.url().to_owned();
         let answer = Client::new(&url)?.get(&path(fleet.generation()))?;
         let expected = if answer.status == 404 { Value::Null } else { answer.value()? };
         let until = Instant::now() + TIMEOUT;
@@ -77,13 +79,13 @@ impl Watcher {
             if state.generation == fleet.generation() && value == Some(&expected) {
                 return Ok(());
             }
-            ensure!(Instant::now() < until, "it is {expected}, and who follows it was told {value:?} last");
+            ensure!(Instant::now() < until, "the counter is {expected}, but the last event had {value:?}");
             drop(state);
             thread::sleep(POLL);
         }
     }
 
-    /// How often streams ended how, and how many events there were.
+    /// Returns the number of events received, and the number of streams by how they ended.
     pub fn tally(&self) -> Tally {
         self.state().tally.clone()
     }
@@ -92,7 +94,7 @@ impl Watcher {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads one stream to its end.
+    /// Opens an event stream at `url` and reads it until it ends.
     fn read(&self, fleet: &Fleet, url: &str) -> Result<()> {
         let address = url.trim_start_matches("http://").trim_end_matches('/');
         let mut stream = TcpStream::connect(address)?;
@@ -100,7 +102,8 @@ impl Watcher {
         let (path, last) = {
             let mut state = self.state();
             state.stream = Some(stream.try_clone()?);
-            // Asked after that: who interrupts has changed it before.
+            // Read the generation after storing the stream. A checkpoint changes it before calling
+            // `interrupt`, so the change is never missed.
             let generation = fleet.generation();
             if state.generation != generation {
                 (state.generation, state.last) = (generation, None);
@@ -118,7 +121,7 @@ impl Watcher {
                 let told: Value = serde_json::from_str(data)?;
                 let mut state = self.state();
                 state.last = Some((id.clone(), told["value"].clone()));
-                count(&mut state.tally, "streams of events", "event");
+                count(&mut state.tally, "event streams", "event");
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! A write, as its client knows it.
+//! Classifies the outcome of a write as its client sees it, and derives whether it must be visible.
 
 use std::fmt;
 
@@ -9,23 +9,23 @@ use serde::Serialize;
 use super::fleet::{Place, Target};
 use crate::platform::Refused;
 
-/// What runs a replica.
+/// The kind of host that runs a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Host {
-    /// `dayfly node`.
+    /// A `dayfly node` process.
     Native,
-    /// A function of the platform in `tests/src/platform.rs`.
+    /// A function on the emulated Lambda platform in `tests/src/platform.rs`.
     Lambda,
-    /// An application under `spin-emulator`.
+    /// A Spin application under `spin-emulator`.
     Spin,
 }
 
 impl Host {
-    /// All of them.
+    /// All kinds of hosts.
     pub const ALL: [Self; 3] = [Self::Native, Self::Lambda, Self::Spin];
 
-    /// As `/v1/status` tells it.
+    /// Returns the host's name as it appears in `/v1/status`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Native => "native",
@@ -35,26 +35,28 @@ impl Host {
     }
 }
 
-/// How a write ended.
+/// The outcome of a write, as seen by its client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is applied, and the broker has it.
+    /// The write was applied and the broker confirmed it.
     Confirmed {
-        /// What `dayfly-context` tells; a write that changed nothing has none.
+        /// The session token from `dayfly-context`, or `None` if the write changed nothing.
         token: Option<String>,
     },
-    /// It is applied where this says, and is lost only if that ends before it is sent again.
+    /// This replica applied the write, but the broker did not confirm it. It is lost only if the
+    /// replica dies before resending it.
     Unconfirmed(Place),
-    /// It may be applied or not.
+    /// There was no definite response, so the write may or may not be applied.
     Unanswered,
-    /// It is not applied.
+    /// The write was rejected and not applied.
     Refused,
-    /// It is not applied, for its token would hold more writers than a token may.
+    /// The write was rejected because its session token would exceed the limit on writers.
     Crowded,
 }
 
 impl Outcome {
-    /// Classifies the response to a write. `None` is a rejection that no valid write should get.
+    /// Classifies the response to a write. Returns `None` for a rejection that no valid write
+    /// should get.
     pub fn of(target: &Target, response: &Result<Answer>) -> Option<Self> {
         let response = match response {
             Ok(response) => response,
@@ -73,17 +75,18 @@ impl Outcome {
         })
     }
 
-    /// How reports call it.
+    /// Returns the outcome's name in reports.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Confirmed { .. } => "confirmed",
             Self::Unconfirmed(_) => "unconfirmed",
-            Self::Unanswered => "unanswered",
-            Self::Refused | Self::Crowded => "refused",
+            Self::Unanswered => "no response",
+            Self::Refused | Self::Crowded => "rejected",
         }
     }
 
-    /// What may be seen of the write at last, if it is known which replicas have not ended.
+    /// Returns whether the write must be visible after convergence. `is_alive` reports whether a
+    /// replica's unconfirmed writes must have survived.
     pub fn due(&self, lives: &dyn Fn(&Place) -> bool) -> Due {
         match self {
             Self::Confirmed { .. } => Due::Applied,
@@ -98,33 +101,33 @@ fn was_never_sent(error: &Error) -> bool {
     matches!(error.downcast_ref::<Refused>(), Some(Refused::Throttled | Refused::NotStarted(_) | Refused::Closed))
 }
 
-/// Whether a write is to be seen.
+/// Whether a write must be visible after convergence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {
-    /// It must be.
+    /// The write must be visible.
     Applied,
-    /// It must not be.
+    /// The write must not be visible.
     NotApplied,
-    /// It may be, as a whole.
+    /// The write must be either fully visible or absent.
     Either,
 }
 
-/// Where and when a write was made.
+/// The destination, time and outcome of a write request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Made {
-    /// By which host it was asked.
+    /// The host that received the request.
     pub host: Host,
-    /// The replica that answered; none: nobody did.
+    /// The name of the replica that responded, or `None` if there was no response.
     pub replica: Option<String>,
-    /// Milliseconds since the run began, when it was asked for.
+    /// The time at which the request was sent, in milliseconds since the run began.
     pub at_ms: u64,
-    /// How it ended.
+    /// The outcome of the write.
     pub outcome: Outcome,
 }
 
 impl fmt::Display for Made {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let replica = self.replica.as_deref().unwrap_or("nobody");
+        let replica = self.replica.as_deref().unwrap_or("no replica");
         let seconds = self.at_ms as f64 / 1e3;
         write!(f, "{} at {seconds:.3} s by {} ({replica})", self.outcome.name(), self.host.name())
     }

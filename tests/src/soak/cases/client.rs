@@ -1,5 +1,5 @@
-//! The requests of one case. Each carries the session token of all earlier ones, so the case is a
-//! sequential program although every request goes to another replica.
+//! Sends the requests of one case and checks the responses. Each request carries the session token
+//! of all earlier ones, so the case is sequential even though it uses many replicas.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -22,33 +22,33 @@ use crate::soak::fleet::{Fleet, PATIENCE, Target};
 use crate::soak::timeline::Span;
 use crate::soak::write::{Host, Outcome};
 
-/// How long a request is repeated while replicas respond that they are not ready for it.
+/// How long a request is retried while replicas report that they are unavailable.
 const RETRY_FOR: Duration = Duration::from_secs(10);
 pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The timeout of a request to a frozen replica. It outlasts a short freeze.
 pub const FROZEN_TIMEOUT: Duration = Duration::from_secs(13);
 
-/// Ends a script early. The record already says what is still expected of the key.
+/// Returned to end a script early. The case's record still holds the expected state of the key.
 pub struct Stop;
 
 /// The outcome of a write.
 #[derive(Debug)]
 pub enum Reply {
     Confirmed(Answer),
-    /// It may be applied, now or later.
+    /// The write may or may not be applied, now or later.
     InDoubt,
-    /// It is not applied, and may succeed if it is sent again.
+    /// The write was not applied, but a retry may succeed.
     Unavailable,
-    /// It is not applied, for the reason in this error code.
+    /// The write was rejected with this error code.
     Rejected(String),
 }
 
-/// A write that was sent once.
+/// The result and timing of one attempt to send a write.
 #[derive(Debug)]
 pub struct Exchange {
     pub reply: Reply,
     pub span: Span,
-    /// A line for the case's history.
+    /// A description of the attempt, for the case's history.
     pub line: String,
 }
 
@@ -86,12 +86,12 @@ pub fn with_header(mut request: Request, name: &str, value: Option<&str>) -> Req
     request
 }
 
-/// A running case.
+/// The state of a running case script.
 pub struct Case<'a> {
     pub fleet: &'a Fleet,
     pub rng: &'a mut Chance,
     pub record: Record,
-    /// The session token of all confirmed writes.
+    /// The session token that covers all of the case's confirmed writes.
     pub token: Option<String>,
 }
 
@@ -104,7 +104,7 @@ impl<'a> Case<'a> {
         &self.record.item
     }
 
-    /// The item's state while it is known exactly.
+    /// Returns the item's expected state, or stops the script if that is no longer known exactly.
     pub fn state(&self) -> Result<State, Stop> {
         match &self.record.states[..] {
             [state] => Ok(state.clone()),
@@ -120,12 +120,12 @@ impl<'a> Case<'a> {
         self.rng.below(times) == 0
     }
 
-    /// Declares that the result depends on clocks from now on.
+    /// Records that, from now on, a replica with a wrong clock could change the case's result.
     pub fn depend_on_clocks(&mut self) {
         self.record.clock_span = Some(Span { from_ms: system_now_ms(), to_ms: u64::MAX });
     }
 
-    /// A replica that is not frozen.
+    /// Picks a random replica that is not frozen.
     pub fn target(&mut self) -> Target {
         let host = pick(self.rng, &[[Host::Native; 5].as_slice(), &[Host::Spin; 4], &[Host::Lambda]].concat());
         self.fleet.pick(host, self.rng).unwrap_or(Target::Function)
@@ -143,7 +143,7 @@ impl<'a> Case<'a> {
         with_header(request, "dayfly-context", self.token.as_deref())
     }
 
-    /// Adds an exchange to the history, and takes over its session token.
+    /// Adds a write attempt to the history, and adopts its session token if it was confirmed.
     pub fn log(&mut self, exchange: &Exchange) {
         self.record.history.push(exchange.line.clone());
         if let Reply::Confirmed(response) = &exchange.reply
@@ -153,7 +153,7 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Sends a write to one replica after another until one is available.
+    /// Sends a write, retrying at random replicas until one is available or `RETRY_FOR` has passed.
     pub fn send(&mut self, request: Request) -> Exchange {
         let (request, until) = (self.in_session(request), Instant::now() + RETRY_FOR);
         loop {
@@ -172,7 +172,7 @@ impl<'a> Case<'a> {
         self.write_as(request, number, ttl)
     }
 
-    /// Like [`Self::write`], with a request that has further headers.
+    /// Like [`Self::write`], but sends a prepared request, which may have additional headers.
     pub fn write_as(&mut self, request: Request, number: i64, ttl: Ttl) -> Result<(), Stop> {
         let before = self.state()?;
         let Exchange { reply, span, .. } = self.send(request);
@@ -181,7 +181,9 @@ impl<'a> Case<'a> {
         let is_sold_out = is_sale && (phase == Phase::Expired || before.writes.is_empty());
         let is_ttl_over = matches!(ttl, Ttl::At(deadline_ms) if span.to_ms + MARGIN_MS >= deadline_ms);
         let response = match reply {
-            Reply::Confirmed(_) if is_sold_out => return Err(self.fail(Kind::Oversold, "it sold after its deadline")),
+            Reply::Confirmed(_) if is_sold_out => {
+                return Err(self.fail(Kind::Oversold, "a decrement succeeded after the deadline"));
+            }
             Reply::Confirmed(response) => response,
             Reply::InDoubt => return Err(self.give_up("cases ended by a write in doubt")),
             Reply::Unavailable => return Err(Stop),
@@ -192,7 +194,8 @@ impl<'a> Case<'a> {
                         Ok(())
                     }
                     "insufficient" if is_sale && phase == Phase::Unknown => Ok(()),
-                    // A replica that died during an earlier try may have locked the rights.
+                    // A replica that died during an earlier attempt may have locked the counter's
+                    // rights.
                     "insufficient" if is_sale && before.writes.iter().sum::<i64>() == -number => Err(Stop),
                     "bad_value" if is_ttl_over => Ok(()),
                     "bad_context" => Err(Stop),
@@ -217,7 +220,7 @@ impl<'a> Case<'a> {
         self.expect(&value, span, "the response to the last write")
     }
 
-    /// Reads in the session until a replica with the whole database responds.
+    /// Sends a read with the session token, retrying until a fully bootstrapped replica responds.
     pub fn fetch(&mut self, request: Request) -> Option<(Answer, Span, String)> {
         let request = with_header(request, "dayfly-after", self.token.as_deref());
         let until = Instant::now() + RETRY_FOR;
@@ -271,14 +274,14 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Sleeps until shortly after `deadline`, when an item that expires too late would still show.
+    /// Sleeps until just after `deadline`, when an item that expires late would still be visible.
     pub fn sleep_past(&mut self, deadline: Span) {
         let until_ms = deadline.to_ms + 1 + self.rng.below(600);
         thread::sleep(Duration::from_millis(until_ms.saturating_sub(system_now_ms())));
     }
 
-    /// Defines a trigger that waits for the item, a counter, to reach `bound`. It must write
-    /// `writes` times.
+    /// Defines a trigger that fires when the item, a counter, reaches `bound`. The trigger is
+    /// expected to write `writes` times.
     pub fn define_trigger(&mut self, bound: i64, writes: u64) {
         let (item, name) = (self.item(), self.item().trigger_counter().name);
         let definition = json!({
@@ -287,7 +290,7 @@ impl<'a> Case<'a> {
         });
         let path = format!("/v1/triggers/{name}");
         let request = Request { method: "PUT".into(), body: definition.to_string().into(), ..get_request(&path) };
-        // A trigger's write has an idempotency key.
+        // Count the trigger as an attempt, since its write also stores an idempotency key.
         self.fleet.cases.results().attempts += 1;
         if matches!(self.send(request).reply, Reply::Confirmed(_)) {
             self.record.trigger_writes = Some(writes);
@@ -301,7 +304,7 @@ impl<'a> Case<'a> {
         Stop
     }
 
-    /// Ends the case with a finding.
+    /// Reports a failed check and ends the case.
     pub fn fail(&mut self, kind: Kind, message: &str) -> Stop {
         self.record.report(self.fleet, kind, message);
         self.record.states.clear();
@@ -309,8 +312,8 @@ impl<'a> Case<'a> {
     }
 
     pub fn finish(mut self) -> Record {
-        /// Replicas free an item up to 20 s after its deadline. One whose clock is 30 s behind
-        /// still sees it for that long.
+        /// Replicas free an item up to 20 s after its deadline, and a replica whose clock is 30 s
+        /// behind still sees the item for that long.
         const AFTERMATH_MS: u64 = 30_000;
         let now_ms = system_now_ms();
         let deadlines = self.record.states.iter().filter_map(|state| state.deadline);

@@ -1,4 +1,5 @@
-//! An item, in the sense of docs/reference/guarantees.md: a key, a set element, or a field of a map or pair.
+//! Builds the requests and expected values for an *item*, the unit that can have a TTL: a key, a
+//! set element, or a field of a map or pair (see docs/reference/guarantees.md).
 //!
 //! A write to an item is described by one nonzero number. It is the amount for a counter and the
 //! value for a register. For a set or a flag only the sign matters: a negative write removes the
@@ -14,10 +15,10 @@ use crate::simulation::client::read_request;
 use crate::simulation::drawn::pick;
 
 const ELEMENT: &str = "x";
-/// The name of the field. It is valid in both maps and pairs.
+/// The field name used for nested items. It is valid in both maps and pairs.
 const FIELD: &str = "fst";
 
-/// The types, grouped by the operations that they take.
+/// A group of data types that accept the same operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
     Counter,
@@ -31,13 +32,13 @@ pub struct Item {
     /// The name of the key.
     pub name: String,
     pub leaf: DataType,
-    /// The map or pair of which the item is a field.
+    /// The type of the map or pair that contains the item, or `None` if the item is not nested.
     pub parent: Option<DataType>,
 }
 
 impl Item {
-    /// An item of any type. Counters are the most likely, since only they show how often a write
-    /// took effect.
+    /// Picks an item of a random type. Counters are the most likely, since only they show how often
+    /// a write took effect.
     pub fn random(rng: &mut Chance, name: String) -> Self {
         let mut leaves = DataType::ALL.to_vec();
         leaves.retain(|leaf| !matches!(leaf, DataType::Map | DataType::Pair));
@@ -57,7 +58,7 @@ impl Item {
         }
     }
 
-    /// The type of the key.
+    /// Returns the type of the top-level key that holds the item.
     pub fn key_type(&self) -> DataType {
         self.parent.unwrap_or(self.leaf)
     }
@@ -82,7 +83,7 @@ impl Item {
         Request { method: "DELETE".into(), ..self.read() }
     }
 
-    /// Removes the item from its map.
+    /// Returns the request that removes the item from its map.
     pub fn remove_field(&self) -> Request {
         self.post(&json!({"remove": [FIELD]}))
     }
@@ -95,8 +96,8 @@ impl Item {
             (Class::Set, false) => json!({"remove": [ELEMENT]}),
             (Class::Flag, true) => json!({"enable": true}),
             (Class::Flag, false) => json!({"disable": true}),
-            // Scripts write growing numbers. Negated, they leave the first value in place, which
-            // shows whether an extension has kept it.
+            // Scripts write increasing numbers. Negating them keeps the first value as the maximum,
+            // which shows whether a TTL extension preserved it.
             (Class::Register, _) if self.leaf == DataType::MaxRegister => json!({"set": -number}),
             (Class::Register, _) => json!({"set": number}),
         };
@@ -117,7 +118,7 @@ impl Item {
         Request { method: "POST".into(), body: body.to_string().into(), ..self.read() }
     }
 
-    /// The item's value after these writes, in this order. Null means absent.
+    /// Returns the item's value after applying `writes` in order, or null if it is absent.
     pub fn value_after(&self, writes: &[i64]) -> Value {
         let (Some(first), Some(last), Some(least)) = (writes.first(), writes.last(), writes.iter().min()) else {
             return Value::Null;
@@ -134,19 +135,20 @@ impl Item {
         }
     }
 
-    /// The item's value in the value of its key. Null means absent.
+    /// Extracts the item's value from the value of its key. Returns null if it is absent.
     pub fn value_in(&self, key_value: &Value) -> Value {
         let value = if self.parent.is_some() { &key_value[FIELD][self.leaf.name()] } else { key_value };
         if self.class() == Class::Set && *value == json!([]) { Value::Null } else { value.clone() }
     }
 
-    /// The item's value in the rows of a listing or a view. Null means absent.
+    /// Extracts the item's value from the rows of a listing or a view. Returns null if it is
+    /// absent.
     pub fn value_in_rows(&self, rows: &Value) -> Value {
         let row = rows.as_array().into_iter().flatten().find(|row| row["key"] == self.name);
         row.map_or(Value::Null, |row| self.value_in(&row["value"]))
     }
 
-    /// The counter that the case's trigger increments, which is also the name of that trigger.
+    /// Returns the counter that the case's trigger increments. The trigger has the same name.
     pub fn trigger_counter(&self) -> Self {
         Self { name: format!("{}.fired", self.name), leaf: DataType::GCounter, parent: None }
     }

@@ -1,35 +1,36 @@
-//! The rules of the section "TTLs" in docs/reference/guarantees.md, for writes that each follow the last.
+//! Models the section "TTLs" of docs/reference/guarantees.md, for causally ordered writes.
 //!
-//! A replica handles a request at some instant between its sending and its response. The model only
-//! uses that interval, so a slow machine makes it decide less, but never wrongly.
+//! A replica handles a request at some instant between its sending and its response. The model uses
+//! only that interval, so on a slow machine it leaves more results undecided, but is never wrong.
 
 use serde_json::Value;
 
 use super::item::Item;
 use crate::soak::timeline::Span;
 
-/// Added to both sides of a deadline, since a host reads its clock once for a batch of requests.
+/// The tolerance on both sides of a deadline, since a host reads its clock once per batch of
+/// requests.
 pub const MARGIN_MS: u64 = 100;
 
-/// What a write says about the deadline.
+/// The TTL option that a write carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ttl {
-    /// Nothing.
+    /// No TTL option, so the current deadline is kept.
     Keep,
-    /// `expires_in`.
+    /// `expires_in`: a TTL in seconds.
     Seconds(u64),
-    /// `expires_at`.
+    /// `expires_at`: a deadline in Unix milliseconds.
     At(u64),
-    /// `null`.
+    /// `expires_in: null`, which removes the deadline.
     Never,
 }
 
 impl Ttl {
-    /// Outlasts the next checkpoint.
+    /// A TTL that is long enough to outlast the next checkpoint.
     pub const LONG: Self = Self::Seconds(3_600);
 }
 
-/// When a request was handled, relative to the deadline.
+/// Whether an item was live or expired at the time a request was handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     Live,
@@ -37,16 +38,16 @@ pub enum Phase {
     Unknown,
 }
 
-/// The current generation of an item.
+/// The expected state of an item: its writes since it last expired, and its deadline.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
     pub writes: Vec<i64>,
-    /// The earliest and the latest time that the deadline can be.
+    /// The interval in which the deadline lies, or `None` if the item has no TTL.
     pub deadline: Option<Span>,
 }
 
 impl State {
-    /// The state after these writes, without a deadline.
+    /// Returns the state after `writes`, with no deadline.
     pub fn of(writes: &[i64]) -> Self {
         Self { writes: writes.to_vec(), deadline: None }
     }
@@ -59,8 +60,8 @@ impl State {
         }
     }
 
-    /// The state after a confirmed write, or `None` if it may have been on either side of the
-    /// deadline. An extension therefore only counts if the broker had it before the old deadline.
+    /// Returns the state after a confirmed write, or `None` if the request overlapped the deadline.
+    /// A TTL extension therefore counts only if it was confirmed before the old deadline.
     pub fn after(&self, number: i64, ttl: Ttl, request: Span) -> Option<Self> {
         let mut next = match self.phase(request) {
             Phase::Live => self.clone(),
@@ -78,7 +79,7 @@ impl State {
         Some(next)
     }
 
-    /// The values that a read may return.
+    /// Returns the values that a read during the interval `request` may return.
     pub fn values(&self, item: &Item, request: Span) -> Vec<Value> {
         match self.phase(request) {
             Phase::Live => vec![item.value_after(&self.writes)],
@@ -87,7 +88,7 @@ impl State {
         }
     }
 
-    /// Whether a read that finds the key may return this `expires_at`.
+    /// Returns whether a read that finds the key may report this `expires_at`.
     pub fn allows_expires_at(&self, expires_at: Option<u64>, request: Span) -> bool {
         match (self.deadline, expires_at) {
             (Some(deadline), Some(at_ms)) => {
@@ -113,7 +114,7 @@ mod tests {
         Item { name: "k".to_owned(), leaf: DataType::GCounter, parent: None }
     }
 
-    /// A counter at 100 whose deadline is between 6 s and 7 s.
+    /// Returns the state of a counter with value 100, whose deadline is between 6 s and 7 s.
     fn started() -> State {
         State::default().after(100, Ttl::Seconds(5), span(1_000, 2_000)).unwrap()
     }

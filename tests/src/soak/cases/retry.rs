@@ -1,7 +1,8 @@
-//! Scripts for the sections "Retries" and "Deleting a counter" of docs/reference/guarantees.md.
+//! Soak test scripts for the sections "Retries" and "Deleting a counter" of
+//! docs/reference/guarantees.md.
 //!
-//! Duplicates may show until some replica has all attempts, so the value of a retried write is
-//! only compared at the checkpoint.
+//! A duplicate may be visible until some replica has received all attempts, so the value of a
+//! retried write is checked only at the next checkpoint.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -19,14 +20,15 @@ use crate::simulation::drawn::pick;
 use crate::soak::finding::Kind;
 use crate::soak::fleet::{Fleet, PATIENCE, Target};
 
-/// How long a keyed write is retried. It outlasts most broker outages.
+/// How long a write with an idempotency key is retried. This outlasts most broker outages.
 const RETRY_FOR: Duration = Duration::from_secs(25);
-/// The amounts or values of the write before the retried one, of that one, and of the one after it.
+/// The amounts or values of a script's three writes: before the retried write, the retried write
+/// itself, and after it.
 const EARLIER: i64 = 1_000;
 const RETRIED: i64 = 1;
 const LATER: i64 = 100;
 
-/// What happens to a write after it was retried.
+/// The operation that a script performs after the retried write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sequel {
     Nothing,
@@ -48,7 +50,8 @@ pub fn run(fleet: &Fleet, rng: &mut Chance, name: String) -> Record {
     case.finish()
 }
 
-/// Rule 2: the retry succeeds although its `expires_at` has passed, and the item stays absent.
+/// Checks that a retry succeeds although its `expires_at` has passed, and that the item stays
+/// absent (rule 2 of "Retries").
 fn retry_after_deadline(case: &mut Case<'_>) -> Result<(), Stop> {
     case.depend_on_clocks();
     let request = write_once(case, RETRIED, Ttl::At(system_now_ms() + 2_000))?;
@@ -57,14 +60,15 @@ fn retry_after_deadline(case: &mut Case<'_>) -> Result<(), Stop> {
     repeat(case, request, "retries after their expires_at")
 }
 
-/// Rule 2: the retry of a sale succeeds although that sale has emptied the counter.
+/// Checks that retrying a decrement succeeds although the first attempt emptied the bounded counter
+/// (rule 2 of "Retries").
 fn retry_after_selling_out(case: &mut Case<'_>) -> Result<(), Stop> {
     case.write(EARLIER, Ttl::Keep)?;
     let request = write_once(case, -EARLIER, Ttl::Keep)?;
     repeat(case, request, "retries after the counter ran out")
 }
 
-/// Makes a keyed write that is applied by a single replica, and returns its request.
+/// Sends a write with an idempotency key so that a single replica applies it. Returns the request.
 fn write_once(case: &mut Case<'_>, number: i64, ttl: Ttl) -> Result<Request, Stop> {
     let (request, before) = (keyed(case, number, ttl), case.state()?);
     case.fleet.cases.results().attempts += 1;
@@ -77,7 +81,7 @@ fn write_once(case: &mut Case<'_>, number: i64, ttl: Ttl) -> Result<Request, Sto
     Ok(request)
 }
 
-/// Repeats a confirmed write at a replica that has it.
+/// Retries a confirmed write at a replica that has already seen it, then checks the item's value.
 fn repeat(case: &mut Case<'_>, request: Request, situation: &'static str) -> Result<(), Stop> {
     match case.send(request).reply {
         Reply::Confirmed(_) => case.count(situation),
@@ -94,12 +98,14 @@ fn keyed(case: &Case<'_>, number: i64, ttl: Ttl) -> Request {
     with_header(case.item().write(number, ttl), "idempotency-key", Some(&case.item().name))
 }
 
-/// Rules 1 and 3: the client stops waiting for one replica, retries at others, and goes on. The
-/// first attempt may be applied at any time after that.
+/// Sends a write to one replica, retries it at others without waiting, and then performs a
+/// follow-up operation. The first attempt may be applied at any later time (rules 1 and 3 of
+/// "Retries").
 fn retry_after_timeout(case: &mut Case<'_>) -> Result<(), Stop> {
     let sequel = random_sequel(case);
     let mut number = RETRIED;
-    // Only without a deletion: a writer's earlier total may survive one that its attempt races with.
+    // Add an earlier write only if no deletion follows. If an attempt races with the deletion, its
+    // writer's earlier total may survive.
     if case.item().class() == Class::Counter && matches!(sequel, Sequel::Nothing | Sequel::Write(_)) {
         case.write(EARLIER, Ttl::Keep)?;
         number = if case.item().can_decrement() && case.one_in(2) { -RETRIED } else { RETRIED };
@@ -134,8 +140,8 @@ fn retry_after_timeout(case: &mut Case<'_>) -> Result<(), Stop> {
         }
         let may_be_late = is_first_late || matches!(first.reply, Reply::InDoubt) || !matches!(result, Ok(0));
         if may_be_late && matches!(sequel, Sequel::Write(_)) && case.item().class() != Class::Counter {
-            // The stated limit: a late attempt may overwrite the later write. The attempt itself
-            // has been overwritten, so that leaves nothing.
+            // A documented limitation: a late attempt may overwrite the later write. Since the
+            // attempt itself counts as overwritten, the item is then absent.
             case.record.allow(State::default());
         }
         result.map(drop)
@@ -156,7 +162,8 @@ fn random_sequel(case: &mut Case<'_>) -> Sequel {
     )
 }
 
-/// Retries at other replicas until one confirms. Returns how many of the retries are in doubt.
+/// Retries the write at other replicas until one confirms it. Returns the number of retries with an
+/// unknown outcome.
 fn retry(case: &mut Case<'_>, request: &Request, number: i64, first_target: &Target) -> Result<u64, Stop> {
     let applied = State::of(&[&case.state()?.writes[..], &[number]].concat());
     case.record.allow(applied.clone());
@@ -224,20 +231,20 @@ fn follow_up(case: &mut Case<'_>, sequel: Sequel) -> Result<(), Stop> {
     }
 }
 
-/// Reads the item and continues the session from that read, so that the next write follows an
-/// attempt whichever replica applied it. Returns the read's context.
+/// Reads the item and continues the session from that read, so that the next write is ordered after
+/// the attempt, whichever replica applied it. Returns the read's session token.
 fn observe(case: &mut Case<'_>) -> Result<String, Stop> {
     let (response, _, source) = case.fetch(case.item().read()).ok_or(Stop)?;
     let value = case.item().value_in(&response.value().unwrap_or_default());
     case.record.history.push(format!("{source}{value}"));
-    // With an earlier write, a counter is present even at a replica that lacks every attempt. Its
-    // sequel is an increment, for which the order does not matter.
+    // Stop if the item is absent. A counter with an earlier write is present even at a replica that
+    // lacks every attempt, but its follow-up is an increment, for which order does not matter.
     let context = response.header("dayfly-context").filter(|_| !value.is_null()).ok_or(Stop)?;
     case.token = Some(context.to_owned());
     Ok(context.to_owned())
 }
 
-/// Sends a write without an idempotency key that leads to the state `next`.
+/// Sends a write without an idempotency key, which should put the item in the state `next`.
 fn change(case: &mut Case<'_>, request: Request, next: State, situation: &'static str) -> Result<(), Stop> {
     match case.send(request).reply {
         Reply::Confirmed(_) => {
@@ -247,14 +254,14 @@ fn change(case: &mut Case<'_>, request: Request, next: State, situation: &'stati
         }
         Reply::InDoubt => {
             case.record.allow(next);
-            // Folding may drop a write that arrives too late, and leave the value that it replaced
-            // removed.
+            // Folding may discard a write that arrives too late, while the value that it replaced
+            // stays removed.
             if case.item().class() != Class::Counter {
                 case.record.allow(State::default());
             }
         }
         Reply::Unavailable => {}
-        // The token is full, or the observed read is too old.
+        // The session token has too many writers, or the `dayfly-observed` token is too old.
         Reply::Rejected(code) if code == "bad_context" => {}
         Reply::Rejected(code) => return Err(case.fail(Kind::Answer, &format!("a write is rejected with {code}"))),
     }

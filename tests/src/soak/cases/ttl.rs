@@ -1,4 +1,4 @@
-//! Scripts for the section "TTLs" of docs/reference/guarantees.md.
+//! Soak test scripts for the section "TTLs" of docs/reference/guarantees.md.
 
 use std::thread;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::soak::finding::Kind;
 use crate::soak::fleet::Fleet;
 use crate::soak::timeline::Span;
 
-/// The amount of a write at a stale replica. It is greater than that of any other write.
+/// The increment sent to a stale replica. It exceeds every other amount, so it is recognizable.
 const STALE_AMOUNT: i64 = 1 << 30;
 
 pub fn run(fleet: &Fleet, rng: &mut Chance, name: String) -> Record {
@@ -29,8 +29,8 @@ pub fn run(fleet: &Fleet, rng: &mut Chance, name: String) -> Record {
     case.finish()
 }
 
-/// A session or a counter whose TTL is extended by most writes. In the end it either expires or
-/// gets a long TTL, so that the checkpoint sees whether a stale replica has undone an extension.
+/// Simulates a session or counter whose TTL most writes extend. The item finally either expires or
+/// gets a long TTL, so that the checkpoint detects if a stale replica undid an extension.
 fn sliding(case: &mut Case<'_>) -> Result<(), Stop> {
     case.count(match (case.item().leaf, case.item().class()) {
         (DataType::BCounter, _) => "sliding TTLs: bounded counters",
@@ -74,8 +74,8 @@ fn sliding(case: &mut Case<'_>) -> Result<(), Stop> {
     Ok(())
 }
 
-/// Rule 5: a frozen replica handles an increment when it thaws, perhaps before it has read the
-/// extensions in its inbox. The counter must then have both that increment and the earlier total.
+/// Sends an increment to a frozen replica, which may apply it before reading the TTL extensions in
+/// its inbox. The counter must keep both that increment and its earlier total (rule 5 of "TTLs").
 fn write_at_stale_replica(case: &mut Case<'_>, state: &State, first_token: Option<&str>) -> Result<(), Stop> {
     let Some(target) = case.frozen_target() else { return Ok(()) };
     // The token keeps this write from being concurrent with the item's first TTL (rule 6).
@@ -100,7 +100,8 @@ fn write_at_stale_replica(case: &mut Case<'_>, state: &State, first_token: Optio
     Ok(())
 }
 
-/// A rate limiter: the same key is used for one window after another, and each starts empty.
+/// Simulates a rate limiter that reuses one key for consecutive windows. Each window must start
+/// empty.
 fn fixed_windows(case: &mut Case<'_>) -> Result<(), Stop> {
     // On a slow machine a write without a TTL can miss its window. A replica that has not received
     // the next TTL then shows that write, and may fire a trigger on it.
@@ -123,10 +124,10 @@ fn fixed_windows(case: &mut Case<'_>) -> Result<(), Stop> {
     }
     let has_expired = case.state()?.phase(Span::since(system_now_ms())) == Phase::Expired;
     if has_expired && had_deadlines && has_trigger_type(case.item()) && case.one_in(2) {
-        // The counter is only hidden so far, and a trigger must not see it either.
+        // The expired counter is hidden but not yet freed. A trigger must not see it either.
         case.define_trigger(1, 0);
     } else if has_expired && case.one_in(2) {
-        // This generation has no TTL, and must still be there when the earlier ones are freed.
+        // This value has no TTL, so it must survive when the key's expired values are freed.
         case.write(amount(step), Ttl::Keep)?;
         case.read()?;
     }
@@ -140,12 +141,12 @@ fn expire(case: &mut Case<'_>) -> Result<(), Stop> {
     if case.item().leaf == DataType::BCounter && case.one_in(2) {
         case.write(-1, Ttl::Keep)?;
     }
-    // Without a read in between, the next write follows the deadline more closely.
+    // Sometimes skip the read, so that the next write comes sooner after the deadline.
     if case.one_in(4) { Ok(()) } else { case.read() }
 }
 
-/// Each write has its own bit, so a wrong total shows which writes it lacks. The lowest bits leave
-/// room for decrements.
+/// Returns the amount for write number `step`. Each write uses a different bit, so a wrong total
+/// shows which writes are missing. The lowest bits leave room for decrements.
 fn amount(step: u64) -> i64 {
     64 << step
 }

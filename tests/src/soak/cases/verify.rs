@@ -1,4 +1,4 @@
-//! Compares the records of cases with the cluster at a checkpoint.
+//! Checks the cluster's state against the expectations that the cases recorded, at each checkpoint.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -21,30 +21,31 @@ use crate::soak::fleet::{Fleet, Target};
 use crate::soak::timeline::Span;
 use crate::soak::write::Host;
 
-/// The most keys in one `POST /v1/read`.
+/// The maximum number of keys in one `POST /v1/read`.
 const KEYS_PER_READ: usize = 1_000;
-/// How long triggers may take once all faults have ended.
+/// The time allowed for triggers to finish once all faults have ended.
 const TRIGGER_TIMEOUT: Duration = Duration::from_secs(150);
 const POLL: Duration = Duration::from_millis(200);
 
 impl Cases {
-    /// The names of the keys that this generation's cases may have written.
+    /// Returns the names of the keys that this generation's cases may have written.
     pub fn names(&self) -> BTreeSet<String> {
         let names = |record: &Record| [record.item.name.clone(), record.item.trigger_counter().name];
         self.results().records.iter().flat_map(names).collect()
     }
 
-    /// Makes the last writes of a generation: retries its keyed writes and those of the previous
-    /// generation once more, and waits for its triggers. The replicas must have converged.
+    /// Retries the idempotent writes of this and the previous generation once more, then waits for
+    /// the cases' triggers. The replicas must have converged.
     ///
-    /// A retry that takes effect shows as a wrong value, or as a key of the previous generation.
+    /// A retry that wrongly takes effect shows up as a wrong value or as a resurrected key.
     ///
     /// # Errors
-    /// A replica does not respond.
+    /// Fails if a replica does not respond.
     pub fn conclude(&self, fleet: &Fleet, rng: &mut Chance) -> Result<()> {
         let mut writes = self.results().earlier_writes.clone();
         writes.extend(self.results().records.iter().filter_map(|record| record.keyed_write.clone()));
-        // Only nodes are known to be complete. Other hosts may start an instance for the request.
+        // Only native nodes are known to have bootstrapped. Other hosts may start a new instance
+        // for the request.
         let mut node = || fleet.pick(Host::Native, rng).context("no node is running");
         let status = ask(fleet, &node()?, &get_request("/v1/status"))?.json()?;
         for (request, confirmed_ms) in writes {
@@ -63,11 +64,11 @@ impl Cases {
         Ok(())
     }
 
-    /// Compares every case with its key and with the view, at every node and application and at a
-    /// function. Findings go into the fleet's diary.
+    /// Checks each case's key and view row at every node, at every Spin application and at one
+    /// function. Mismatches are recorded in the event log.
     ///
     /// # Errors
-    /// A replica does not respond.
+    /// Fails if a replica does not respond.
     pub fn verify(&self, fleet: &Fleet) -> Result<()> {
         let mut records = self.results().records.clone();
         records.retain(|record| !record.states.is_empty());
@@ -114,7 +115,7 @@ impl Cases {
     }
 }
 
-/// Whether the trigger of some case has reached its bound and is not done yet.
+/// Returns whether any case's trigger has reached its threshold but has not finished.
 fn is_trigger_due(fleet: &Fleet, target: &Target) -> Result<bool> {
     let of_cases = prefix(fleet.generation());
     for (name, trigger) in definitions(fleet, target, "trigger")? {
@@ -129,7 +130,7 @@ fn is_trigger_due(fleet: &Fleet, target: &Target) -> Result<bool> {
     Ok(false)
 }
 
-/// The values of these items, in the same order.
+/// Reads the values of `items` from a replica, in the same order.
 fn read(fleet: &Fleet, target: &Target, items: &[Item]) -> Result<Vec<Value>> {
     let mut values = Vec::new();
     for items in items.chunks(KEYS_PER_READ) {
@@ -150,7 +151,8 @@ impl Record {
         }
     }
 
-    /// Describes the fault if a request during `span` must not return `value`.
+    /// Returns the kind and description of the violation if a request during `span` must not return
+    /// `value`.
     pub(super) fn mismatch(&self, value: &Value, span: Span) -> Option<(Kind, String)> {
         let allowed: Vec<Value> = self.states.iter().flat_map(|state| state.values(&self.item, span)).collect();
         if allowed.is_empty() || allowed.contains(value) {
@@ -167,7 +169,8 @@ impl Record {
         Some((kind, format!("it is {value} instead of {}", Value::from(allowed))))
     }
 
-    /// Deadlines are judged by each replica's own clock, so a wrong clock can change the result.
+    /// Returns whether a wrong clock may explain a mismatch. Each replica evaluates deadlines with
+    /// its local clock.
     fn is_excused(&self, fleet: &Fleet) -> bool {
         self.clock_span.is_some_and(|span| fleet.timeline.was_clock_wrong(span))
     }
@@ -185,7 +188,8 @@ impl Record {
 mod tests {
     use super::*;
 
-    /// The kind of finding if a field of this type has `value` and may be in these states.
+    /// Returns the kind of finding for a map field that has `value` and is expected in one of
+    /// `states`.
     fn found(leaf: DataType, states: &[&[i64]], value: Value) -> Option<Kind> {
         let item = Item { name: "k".to_owned(), leaf, parent: Some(DataType::Map) };
         let value = item.value_in_rows(&json!([{"key": "k", "value": {"fst": {leaf.name(): value}}}]));

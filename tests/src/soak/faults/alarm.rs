@@ -1,4 +1,4 @@
-//! A broker that is short of memory or of disk, and takes no messages until it has enough again.
+//! Faults that raise RabbitMQ's memory or disk alarm, which blocks all publishers until it clears.
 
 use std::thread;
 
@@ -22,7 +22,7 @@ pub(super) const DISK: Kind = Kind {
     strike: |scene| strike(scene, ["set_disk_free_limit", "1000000GB"], ["set_disk_free_limit", "100MB"]),
 };
 
-/// How long it lasts, in milliseconds: from, to.
+/// The range of an alarm's duration in milliseconds.
 const LASTS_MS: (u64, u64) = (1_000, 8_000);
 
 fn strike(scene: &mut Scene<'_>, raise: [&str; 2], end: [&str; 2]) -> Result<Option<String>> {

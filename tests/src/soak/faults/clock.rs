@@ -1,4 +1,4 @@
-//! Native replicas whose clocks are ahead or behind (Debian's faketime), among others whose clocks are right.
+//! A fault that runs one native replica with its clock ahead or behind, using libfaketime.
 
 use std::env;
 use std::process::Command;
@@ -11,14 +11,14 @@ use crate::process::program_file;
 
 pub(super) const KIND: Kind = Kind { name: "clock", whom: Whom::Replicas, times: 2, is_long: false, strike };
 
-/// Names the library of faketime (xtask/src/faketime.rs).
+/// The environment variable with the path of libfaketime. Set by xtask/src/faketime.rs.
 const LIBRARY_VARIABLE: &str = "DAYFLY_TEST_FAKETIME";
-/// How far a clock is off at most, in seconds.
+/// The maximum clock offset in seconds.
 const OFF_MAX: u64 = 30;
-/// How long such a replica lives, in milliseconds: from, to.
+/// The range of the skewed replica's lifetime in milliseconds.
 const LIFE_MS: (u64, u64) = (3_000, 12_000);
 
-/// It comes in the place of another one, and ends in good order.
+/// Replaces a node with one whose clock is skewed, and schedules that node's graceful shutdown.
 fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
     let library = env::var_os(LIBRARY_VARIABLE)
         .with_context(|| format!("{LIBRARY_VARIABLE} names no file: run the tests by `cargo xtask test`"))?;
@@ -35,14 +35,14 @@ fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
         command.env("LD_PRELOAD", &library).env("FAKETIME", &off).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         fleet.start_native_by(slot, command, &[])
     })?;
-    let name = fleet.native(slot).node.as_ref().context("it was just started")?.name().to_owned();
-    let told = format!("that of {name} is off by {off} s, for {:.1} s", lasts.as_secs_f64());
+    let name = fleet.native(slot).node.as_ref().context("the node was just started")?.name().to_owned();
+    let told = format!("the clock of {name} is off by {off} s, for {:.1} s", lasts.as_secs_f64());
     scene.later(lasts, move |fleet| {
         let mut place = fleet.native(slot);
         let (is_frozen, overslept) = (place.frozen.is_some(), place.overslept);
         let Some(node) = place.node.take_if(|node| node.name() == name) else {
             fleet.timeline.end_wrong_clock(wrong_clock, ahead);
-            return Ok(format!("{name} has already ended"));
+            return Ok(format!("{name} has already stopped"));
         };
         drop(place);
         let ended = if is_frozen {

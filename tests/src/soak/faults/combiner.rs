@@ -1,5 +1,5 @@
-//! The replica that joins the writes of all stands still for long and without notice: what the others write is seen elsewhere
-//! all the same.
+//! A fault that freezes the combiner for a long time without warning, and checks that writes still
+//! propagate between the other replicas.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,11 +15,12 @@ use crate::soak::write::Host;
 
 pub(super) const KIND: Kind = Kind { name: "stopped-combiner", whom: Whom::Replicas, times: 1, is_long: false, strike };
 
-/// How long it stands still, in milliseconds: from, to. The broker takes a minute to give its place to another.
+/// The range of the freeze's duration in milliseconds. The broker takes a minute to fail over to
+/// another consumer.
 const LASTS_MS: (u64, u64) = (20_000, 50_000);
-/// Within this time it sends something, if it is the one.
+/// An active combiner sends at least one frame within this interval.
 const TURN: Duration = Duration::from_millis(500);
-/// How long a write may take to be seen elsewhere.
+/// The time allowed for a write to become visible at another replica.
 const PATIENCE: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(100);
 
@@ -28,16 +29,17 @@ fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
     let Some(slot) = combiner(fleet)? else { return Ok(None) };
     let outages = fleet.outages.count();
     let Some(told) = freeze::stop(scene, slot, lasts)? else { return Ok(None) };
-    fleet.diary.tell(format!("the combiner stands still: {told}"));
+    fleet.diary.tell(format!("the combiner is frozen: {told}"));
     let seen = await_write(fleet);
-    // Without the broker nothing is seen elsewhere.
+    // A write cannot propagate during a broker outage, so that is not a failure.
     if seen.is_err() && fleet.outages.are_since(outages) {
-        return Ok(Some(format!("{told}, and the broker was in trouble")));
+        return Ok(Some(format!("{told}, and the broker had an outage")));
     }
     seen.map(|took| Some(format!("{told}; a write was seen elsewhere after {:.1} s", took.as_secs_f64())))
 }
 
-/// The place of the native replica that sends for others; none: some other host does, or nobody.
+/// Returns the slot of the native replica that acts as combiner, or `None` if no native replica
+/// does.
 fn combiner(fleet: &Fleet) -> Result<Option<usize>> {
     let (natives, _) = fleet.sizes();
     let sent = || -> Result<Vec<Option<u64>>> {
@@ -55,14 +57,14 @@ fn combiner(fleet: &Fleet) -> Result<Option<usize>> {
     Ok((0..natives).find(|slot| before[*slot].is_some() && now[*slot] > before[*slot]))
 }
 
-/// Writes at one that is awake, and waits until another one shows it.
+/// Writes at one awake node, and returns how long it takes until another node has the write.
 fn await_write(fleet: &Fleet) -> Result<Duration> {
     let urls: Vec<String> = fleet.targets(Host::Native).iter().filter_map(Target::url).map(str::to_owned).collect();
     let [one, .., other] = &urls[..] else { return Ok(Duration::ZERO) };
     let (key, data_type) = stock::key(fleet.generation(), 0);
     let path = format!("/v1/data/{}/{key}", data_type.name());
     let json = ("content-type".to_owned(), b"application/json".to_vec());
-    // The same value as before.
+    // Rewrite the key's existing value, so that the canary check is not affected.
     let body = serde_json::json!({ "set": key }).to_string();
     let began = Instant::now();
     let token = loop {
@@ -70,12 +72,13 @@ fn await_write(fleet: &Fleet) -> Result<Duration> {
         if let Some(token) = written.header("dayfly-context") {
             break token.to_owned();
         }
-        // As a client does that is told to try again later, or whose write may be repeated.
+        // Retry as a real client would: on `Retry-After`, or on `unconfirmed` since the write is
+        // idempotent.
         let may_retry = written.header("retry-after").is_some()
             || written.json().is_ok_and(|told| told["error"]["code"] == "unconfirmed");
         ensure!(
             may_retry && began.elapsed() < PATIENCE,
-            "a write is answered with {}: {}",
+            "a write returned {}: {}",
             written.status,
             String::from_utf8_lossy(&written.body)
         );
@@ -83,7 +86,7 @@ fn await_write(fleet: &Fleet) -> Result<Duration> {
     };
     let after = [("dayfly-after".to_owned(), token.as_bytes().to_vec())];
     while Client::new(other)?.send("GET", &path, &after, b"")?.status != 200 {
-        ensure!(began.elapsed() < PATIENCE, "{other} does not show within {PATIENCE:?} what {one} has confirmed");
+        ensure!(began.elapsed() < PATIENCE, "a write confirmed by {one} did not reach {other} within {PATIENCE:?}");
         thread::sleep(POLL);
     }
     Ok(began.elapsed())

@@ -1,4 +1,4 @@
-//! A broker that is killed (SIGKILL), and started again by whoever watches over it.
+//! A fault that kills the broker with SIGKILL, and waits for its supervisor to restart it.
 
 use std::process::Command;
 use std::thread;
@@ -11,7 +11,7 @@ use crate::control::control;
 
 pub(super) const KIND: Kind = Kind { name: "broker-kill", whom: Whom::Broker, times: 1, is_long: false, strike };
 
-/// How long it may take to be there again, and how often it is looked.
+/// The time allowed for the broker to restart.
 const PATIENCE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(250);
 
@@ -25,17 +25,17 @@ fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
     loop {
         let is_up = process().is_ok_and(|other| other != id) && control(&["-q", "await_startup"]).is_ok();
         if is_up {
-            return Ok(Some(format!("it was away for {:.1} s", began.elapsed().as_secs_f64())));
+            return Ok(Some(format!("the broker was down for {:.1} s", began.elapsed().as_secs_f64())));
         }
-        ensure!(began.elapsed() < PATIENCE, "the broker does not come back");
+        ensure!(began.elapsed() < PATIENCE, "the broker did not restart");
         thread::sleep(POLL);
     }
 }
 
-/// The number of the broker's process.
+/// Returns the broker's process id.
 fn process() -> Result<String> {
     let told = control(&["-q", "eval", "os:getpid()."])?;
     let id = told.trim().trim_matches('"');
-    id.parse::<u32>().with_context(|| format!("no number of a process: {told}"))?;
+    id.parse::<u32>().with_context(|| format!("not a process id: {told}"))?;
     Ok(id.to_owned())
 }

@@ -1,4 +1,5 @@
-//! Native replicas whose disk is full: what they store does not fit, and they say so.
+//! A fault that fills a native replica's disk, and checks that the replica reports itself as not
+//! ready.
 
 use std::fs;
 use std::io::{self, Write};
@@ -17,17 +18,18 @@ use crate::soak::stock;
 
 pub(super) const KIND: Kind = Kind { name: "full-disk", whom: Whom::Replicas, times: 1, is_long: false, strike };
 
-/// Mounts a small disk that this process alone sees and that goes with it, and becomes the program.
+/// A shell script that mounts a small tmpfs and then execs its arguments. It runs in a private
+/// mount namespace, so the mount disappears with the process.
 const ON_A_SMALL_DISK: &str = "mount -t tmpfs -o size=32m tmpfs /mnt && exec \"$@\"";
-/// More than fits.
+/// The size of the filler file, which exceeds the tmpfs.
 const FILLER_BYTES: usize = 33 << 20;
-/// How long it is full, in milliseconds: from, to.
+/// The range of the time for which the disk stays full, in milliseconds.
 const LASTS_MS: (u64, u64) = (3_000, 10_000);
-/// How long it may take to say so.
+/// The time allowed for `/readyz` to report the full disk.
 const PATIENCE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
 
-/// It comes in the place of another one.
+/// Replaces a node with one on a small disk, fills that disk, and schedules the check and cleanup.
 fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
     let (slot, lasts) = (scene.mortal(), scene.between(LASTS_MS));
     let Some(former) = scene.take_awake(slot) else { return Ok(None) };
@@ -39,13 +41,13 @@ fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
         fleet.start_native_by(slot, command, &["--data", "/mnt/data", "--save-seconds", "1"])
     })?;
     let mut place = fleet.native(slot);
-    let node = place.node.as_ref().context("it was just started")?;
+    let node = place.node.as_ref().context("the node was just started")?;
     let (name, url) = (node.name().to_owned(), node.url().to_owned());
     let filler = PathBuf::from(format!("/proc/{}/root/mnt/filler", node.id()));
     fill(&filler)?;
     place.is_disk_full = true;
     drop(place);
-    let told = format!("that of {name} for {:.1} s", lasts.as_secs_f64());
+    let told = format!("the disk of {name} is full for {:.1} s", lasts.as_secs_f64());
     let generation = fleet.generation();
     scene.later(lasts, move |fleet| {
         let is_there = || {
@@ -53,7 +55,7 @@ fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
             place.frozen.is_none() && place.node.as_ref().is_some_and(|node| node.name() == name)
         };
         if !is_there() {
-            return Ok(format!("{name} is frozen or has ended, with its disk full"));
+            return Ok(format!("{name} was frozen or stopped while its disk was full"));
         }
         let says_so = await_complaint(&url, generation, &filler);
         fs::remove_file(&filler).with_context(|| filler.display().to_string())?;
@@ -63,7 +65,7 @@ fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
     Ok(Some(told))
 }
 
-/// Takes all the room that is left.
+/// Appends to the filler file until the disk is full.
 fn fill(filler: &Path) -> Result<()> {
     let file = fs::File::options().create(true).append(true).open(filler);
     let written = file.and_then(|mut file| file.write_all(&vec![0; FILLER_BYTES]));
@@ -72,21 +74,21 @@ fn fill(filler: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Waits until a replica is not ready.
+/// Writes to the replica until its `/readyz` reports a failure.
 fn await_complaint(url: &str, generation: u64, filler: &Path) -> Result<()> {
-    // The same value as before, so that there is something to store.
+    // Rewrite a key's existing value, so that the replica has a change to save.
     let (key, data_type) = stock::key(generation, 0);
     let write = json!([{"type": data_type.name(), "key": key, "set": key}]);
     let until = Instant::now() + PATIENCE;
     loop {
-        // A save that was under way when the disk filled up has since freed the room of the files that it replaced.
+        // Refill the disk: a save that was in progress may have freed space by replacing files.
         fill(filler)?;
-        // It may be refused, since the broker may be away.
+        // Ignore failures, since the broker may be down.
         let _ = stock::write(url, &write);
         if Client::new(url)?.get("/readyz")?.status != 200 {
             return Ok(());
         }
-        ensure!(Instant::now() < until, "its disk is full, and /readyz says that all is well");
+        ensure!(Instant::now() < until, "the disk is full, but /readyz still returns 200");
         thread::sleep(POLL);
     }
 }

@@ -1,4 +1,5 @@
-//! Replicas that all end, or are killed while they store, and start at the same time, with large folders and nobody else to ask.
+//! Faults that shut down or kill every replica of the recovery cluster, and restart them all at
+//! once from their data directories.
 
 use std::sync::PoisonError;
 
@@ -42,7 +43,8 @@ fn strike(
     let mut archive = fleet.archive.lock().unwrap_or_else(PoisonError::into_inner);
     let restarted = restart(&mut archive, scene);
     if restarted.is_err() {
-        // What it lacks now is not to be found again each time.
+        // Start over with a new cluster, so that the same data loss is not reported on every later
+        // fault.
         *archive = Archive::new();
     }
     restarted.map(Some)

@@ -1,4 +1,4 @@
-//! Native replicas that stand still without notice (SIGSTOP), whatever they are doing, and go on.
+//! Faults that freeze a native replica with SIGSTOP at an arbitrary moment, and resume it later.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ pub(super) const SHORT: Kind = Kind {
     strike: |scene| strike(scene, (500, 12_000)),
 };
 
-/// For longer than the absent are remembered.
+/// A freeze that outlasts the retention, so that the cluster forgets the replica.
 pub(super) const LONG: Kind = Kind {
     name: "long-freeze",
     whom: Whom::Replicas,
@@ -31,8 +31,8 @@ fn strike(scene: &mut Scene<'_>, ms: (u64, u64)) -> Result<Option<String>> {
     stop(scene, slot, lasts)
 }
 
-/// Stops the one in this place for so long. At most half of the native replicas are stopped at a time, so that somebody can
-/// fill newcomers.
+/// Freezes the node in `slot` for `duration`. At most half of the native replicas are unavailable
+/// at a time, so that new replicas have a peer to bootstrap from.
 pub(super) fn stop(scene: &mut Scene<'_>, slot: usize, lasts: Duration) -> Result<Option<String>> {
     let (natives, _) = scene.fleet.sizes();
     let away = (0..natives).filter(|slot| {
@@ -58,7 +58,7 @@ pub(super) fn stop(scene: &mut Scene<'_>, slot: usize, lasts: Duration) -> Resul
         fleet.timeline.returned_after(since.elapsed());
         place.overslept |= since.elapsed() >= Duration::from_secs(Settings::RETENTION_S);
         place.frozen = None;
-        Ok(format!("{name} goes on"))
+        Ok(format!("{name} is resumed"))
     });
     Ok(Some(told))
 }

@@ -1,4 +1,5 @@
-//! Environments of the function that are killed, whether they are frozen, linger, or are in the midst of a request.
+//! A fault that kills a random Lambda environment, whether it is frozen, lingering or handling a
+//! request.
 
 use anyhow::Result;
 
@@ -13,5 +14,5 @@ fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
     }
     let chosen = &environments[scene.chance.below(environments.len() as u64) as usize];
     chosen.pid.kill();
-    Ok(Some(if chosen.busy { "a busy one" } else { "a frozen one" }.to_owned()))
+    Ok(Some(if chosen.busy { "a busy environment" } else { "a frozen environment" }.to_owned()))
 }

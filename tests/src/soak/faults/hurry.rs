@@ -1,4 +1,4 @@
-//! Clients that close their connections in the midst of their requests.
+//! A fault that makes clients close their connections before they receive a response.
 
 use std::sync::atomic::Ordering;
 
@@ -8,7 +8,7 @@ use super::{Kind, Scene, Whom};
 
 pub(super) const KIND: Kind = Kind { name: "hurry", whom: Whom::Replicas, times: 2, is_long: false, strike };
 
-/// For how long they do, in milliseconds: from, to.
+/// The range of the fault's duration in milliseconds.
 const LASTS_MS: (u64, u64) = (500, 3_000);
 
 fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
@@ -18,7 +18,7 @@ fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
     }
     scene.later(lasts, |fleet| {
         fleet.are_clients_in_a_hurry.store(false, Ordering::Relaxed);
-        Ok("clients wait for their answers again".to_owned())
+        Ok("clients wait for responses again".to_owned())
     });
-    Ok(Some(format!("clients leave in the midst of their requests for {:.1} s", lasts.as_secs_f64())))
+    Ok(Some(format!("clients disconnect during their requests for {:.1} s", lasts.as_secs_f64())))
 }

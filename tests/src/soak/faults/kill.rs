@@ -1,4 +1,4 @@
-//! Native replicas that are killed (SIGKILL), frozen or awake.
+//! A fault that kills a native replica with SIGKILL, whether it is frozen or awake.
 
 use anyhow::Result;
 
@@ -6,7 +6,7 @@ use super::{Kind, Scene, Whom};
 
 pub(super) const KIND: Kind = Kind { name: "kill", whom: Whom::Replicas, times: 3, is_long: false, strike };
 
-/// How long a place stays empty, in milliseconds: from, to.
+/// The range of the delay before a replacement starts, in milliseconds.
 pub(super) const ABSENCE_MS: (u64, u64) = (0, 3_000);
 
 fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {

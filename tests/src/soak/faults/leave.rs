@@ -1,5 +1,6 @@
-//! Native replicas that are told to end at any moment: while they write, and while the broker is away. Who ends with 0 has
-//! left nothing behind, the writes included that it had accepted and not confirmed.
+//! A fault that shuts a native replica down gracefully at an arbitrary moment, even during a broker
+//! outage. Exit code 0 means that it published every write it had accepted, including unconfirmed
+//! ones.
 
 use anyhow::{Result, ensure};
 
@@ -21,15 +22,16 @@ fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
     end(scene.fleet, node, overslept, is_disk_full).map(Some)
 }
 
-/// Ends one, and takes it at its word.
+/// Shuts a node down gracefully. After exit code 0, the oracle requires its unconfirmed writes to
+/// survive. Another code is an error unless the disk was full or the broker had an outage.
 pub(super) fn end(fleet: &Fleet, node: Node, overslept: bool, is_disk_full: bool) -> Result<String> {
     let (name, outages) = (node.name().to_owned(), fleet.outages.count());
-    fleet.diary.tell(format!("{name} is told to end"));
+    fleet.diary.tell(format!("{name} is shutting down"));
     let ended = node.end()?;
     if ended.success() && !overslept {
         fleet.has_ended_well(&name);
     }
     let is_hindered = is_disk_full || fleet.outages.are_since(outages);
-    ensure!(ended.success() || is_hindered, "{name} ended with {ended}, and nothing was in its way");
-    Ok(format!("{name} has ended with {ended}"))
+    ensure!(ended.success() || is_hindered, "{name} exited with {ended}, without a full disk or a broker outage");
+    Ok(format!("{name} exited with {ended}"))
 }

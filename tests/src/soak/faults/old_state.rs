@@ -1,5 +1,5 @@
-//! Nodes that are killed and later restarted from their data directory. Their state then lacks
-//! everything that happened meanwhile, such as TTL extensions and deletions.
+//! A fault that kills a node and later restarts it from its data directory. Its state then lacks
+//! all changes made in between, such as TTL extensions and deletions.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,9 +15,10 @@ use crate::soak::fleet::Fleet;
 
 pub(super) const KIND: Kind = Kind { name: "old-state", whom: Whom::Replicas, times: 1, is_long: false, strike };
 
-/// How long the node runs before it is killed, in milliseconds: from, to.
+/// The range of the time for which the node runs before it is killed, in milliseconds.
 const RUNS_MS: (u64, u64) = (3_000, 6_000);
-/// How long it is down. The longest time exceeds a short TTL plus the 20 s until an item is freed.
+/// The range of the downtime in milliseconds. The maximum exceeds a short TTL plus the 20 s until
+/// an expired item is freed.
 const DOWN_MS: (u64, u64) = (5_000, 30_000);
 
 /// Replaces a node with one that saves its state, and schedules that node's kill and restart.

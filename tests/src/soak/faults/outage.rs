@@ -1,4 +1,4 @@
-//! A broker that is stopped and started again in good order.
+//! A fault that stops the broker gracefully and restarts it.
 
 use std::thread;
 
@@ -9,7 +9,7 @@ use crate::control::control;
 
 pub(super) const KIND: Kind = Kind { name: "broker-restart", whom: Whom::Broker, times: 2, is_long: false, strike };
 
-/// How long it is away, in milliseconds: from, to.
+/// The range of the broker's downtime in milliseconds.
 const AWAY_MS: (u64, u64) = (500, 8_000);
 
 fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
@@ -19,5 +19,5 @@ fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
     scene.fleet.diary.tell("the broker is stopped");
     thread::sleep(away);
     control(&["-q", "start_app"])?;
-    Ok(Some(format!("it was away for {:.1} s", away.as_secs_f64())))
+    Ok(Some(format!("the broker was down for {:.1} s", away.as_secs_f64())))
 }

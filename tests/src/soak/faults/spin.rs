@@ -1,4 +1,5 @@
-//! Applications for Spin whose instances are dropped, and whose platform stands still or is killed.
+//! Faults for Spin applications: evicting all instances, and freezing or killing the runtime
+//! process.
 
 use std::time::Instant;
 
@@ -13,7 +14,7 @@ pub(super) const FREEZE: Kind =
     Kind { name: "spin-freeze", whom: Whom::Replicas, times: 2, is_long: false, strike: freeze };
 pub(super) const KILL: Kind = Kind { name: "spin-kill", whom: Whom::Replicas, times: 2, is_long: false, strike: kill };
 
-/// How long a platform stands still, in milliseconds: from, to.
+/// The range of a freeze's duration in milliseconds.
 const FREEZE_MS: (u64, u64) = (500, 9_000);
 
 fn some(scene: &mut Scene<'_>) -> usize {
@@ -45,7 +46,7 @@ fn freeze(scene: &mut Scene<'_>) -> Result<Option<String>> {
         application.thaw()?;
         fleet.timeline.returned_after(since.elapsed());
         place.is_frozen = false;
-        Ok(format!("application {slot} goes on"))
+        Ok(format!("application {slot} is resumed"))
     });
     Ok(Some(format!("application {slot} for {:.1} s", lasts.as_secs_f64())))
 }
