@@ -1,11 +1,13 @@
-//! Answers that wait for the frames of their writes.
+//! Holds client responses until the broker confirms the frames that carry their writes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::host::FrameId;
 
-/// Answers by the frames that they wait for, each with the end of its time. All have as long, so the first of a list ends first.
+/// Pending responses with their deadlines, keyed by the frame that they wait for.
+///
+/// All responses have the same timeout, so each list is sorted by deadline.
 #[derive(Debug)]
 pub(crate) struct Answers<A>(BTreeMap<FrameId, Vec<(Duration, A)>>);
 
@@ -20,7 +22,7 @@ impl<A> Answers<A> {
         self.0.entry(id).or_default().push((until, answer));
     }
 
-    /// Those that wait for this frame.
+    /// Removes and returns the responses that wait for frame `id`.
     pub(crate) fn take(&mut self, id: FrameId) -> impl ExactSizeIterator<Item = A> + use<A> {
         self.0.remove(&id).unwrap_or_default().into_iter().map(|(_, answer)| answer)
     }
@@ -29,7 +31,7 @@ impl<A> Answers<A> {
         std::mem::take(&mut self.0).into_values().flatten().map(|(_, answer)| answer)
     }
 
-    /// Those that have waited for as long as they may.
+    /// Removes and returns the responses whose deadline has passed.
     pub(crate) fn take_late(&mut self, now: Duration) -> Vec<A> {
         let mut late = Vec::new();
         if self.next().is_none_or(|until| until > now) {
@@ -49,7 +51,7 @@ impl<A> Answers<A> {
         self.0.retain(|_, list| !list.is_empty());
     }
 
-    /// When the first has waited for as long as it may.
+    /// Returns the earliest deadline of any pending response.
     pub(crate) fn next(&self) -> Option<Duration> {
         self.0.values().filter_map(|list| list.first()).map(|(until, _)| *until).min()
     }
@@ -58,7 +60,7 @@ impl<A> Answers<A> {
         self.0.values().map(Vec::len).sum()
     }
 
-    /// The frames that are waited for, ascending, and by how many each.
+    /// Returns each awaited frame id with its number of waiting responses, in ascending id order.
     pub(crate) fn awaited(&self) -> impl DoubleEndedIterator<Item = (FrameId, usize)> {
         self.0.iter().map(|(id, list)| (*id, list.len()))
     }

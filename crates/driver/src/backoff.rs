@@ -1,14 +1,16 @@
-//! Pauses between attempts.
+//! Exponential backoff for reconnecting to the broker.
 
 use std::time::Duration;
 
-/// Between two attempts to reach a broker that is away, at first and at most.
+/// Initial and maximum delay between attempts to connect to the broker.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// The same at most for a replica that is about to freeze or to leave: it has little time.
+/// Maximum reconnect delay for a replica that is about to freeze or leave and so has little time.
 const RETRY_MAX_IN_HASTE: Duration = Duration::from_secs(1);
 
-/// Pauses between attempts: doubled each time, up to a bound, and shortened by chance to between half and the whole, so
-/// that not all replicas come back to a broker at once.
+/// Exponential backoff with jitter.
+///
+/// The delay doubles after each attempt, up to a maximum. It is then scaled by a random factor
+/// between 0.5 and 1, so that replicas do not all reconnect at the same moment.
 #[derive(Clone, Copy, Debug)]
 pub struct Backoff {
     pause: Duration,
@@ -26,14 +28,14 @@ impl Backoff {
         Self { max: RETRY_MAX_IN_HASTE, ..Self::default() }
     }
 
-    /// How long to wait before the next attempt. `chance` is drawn from 0 to 1.
+    /// Returns the delay before the next attempt. `jitter` is a random number between 0 and 1.
     pub fn pause(&mut self, chance: f64) -> Duration {
         let pause = self.pause.mul_f64(0.5 + chance / 2.0);
         self.pause = (self.pause * 2).min(self.max);
         pause
     }
 
-    /// The last attempt has led to something.
+    /// Restores the initial delay after a successful attempt.
     pub fn reset(&mut self) {
         self.pause = RETRY.0;
     }

@@ -1,4 +1,5 @@
-//! The driver: what happened, and what the component asked for. What follows from both stands in [`turn`].
+//! The driver's state, and the methods through which a host reports events and effects. [`turn`]
+//! derives the host's tasks from this state.
 
 mod due;
 mod turn;
@@ -20,106 +21,161 @@ use crate::policy::{Grant, Lease, Policy};
 use crate::saves::Saves;
 use crate::task::Action;
 
-/// How long a replica takes in what waited in its inbox before it answers its first invocation after a freeze.
+/// Maximum time that a replica spends on its inbox backlog before it serves the first request after
+/// a freeze.
 const CATCH_UP_MAX: Duration = Duration::from_millis(500);
-/// How long it waits meanwhile for the broker to hand out more.
+/// Catching up on the inbox backlog stops if the broker delivers nothing for this long.
 const CATCH_UP_PAUSE_MAX: Duration = Duration::from_millis(100);
-/// How long a replica that is woken, or starts anew, waits for the broker: a read is answered without it then.
+/// How long a waking or restarted replica waits for a broker connection before it serves reads
+/// without one.
 const BROKER_WAIT: Duration = Duration::from_secs(2);
-/// A component that asks to be called at once, always, gets a tick this often.
+/// Minimum interval between ticks, in case the component keeps requesting an immediate tick.
 const TICK_MIN: Duration = Duration::from_millis(1);
 
-/// In which part of its life a replica is.
+/// The lifecycle phase of a replica.
 #[derive(Debug)]
 enum Phase {
-    /// Nothing of it runs.
+    /// The replica is suspended and does no work.
     Frozen,
-    /// It is to be awake until then, or for as long as its lease says, and waits for a link.
+    /// The replica waits for a broker connection before it wakes. `until` is the end of the coming
+    /// awake period; `None` uses the period length from the policy.
     Waking { until: Option<Duration>, patience: Duration },
-    /// It receives, ticks and answers.
+    /// The replica processes messages, ticks and requests.
     Awake,
-    /// Its awake period ends.
+    /// The replica is flushing its writes before it freezes or leaves.
     Parting(Parting),
-    /// It has left.
+    /// The replica has left the cluster.
     Gone,
 }
 
-/// The connection to the broker.
+/// The state of the broker connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LinkState {
-    /// There is none; the next attempt begins then.
+    /// Disconnected. Holds the time of the next connection attempt.
     Down(Duration),
-    /// An attempt is under way.
+    /// A connection attempt is in progress.
     Asked,
     Up,
 }
 
-/// What waited in the inbox is taken in before requests are answered, so that it answers from what it could know.
+/// Progress through the inbox backlog after connecting. Requests are delayed until the backlog is
+/// processed, so that their responses include the writes that were queued.
 #[derive(Debug)]
 struct CatchUp {
-    /// So many messages are still to come.
+    /// Number of backlog messages not yet received.
     left: usize,
-    /// That is waited for until then at most.
+    /// Deadline for processing the whole backlog.
     until: Duration,
-    /// And until then, if none comes.
+    /// Time at which catching up stops unless another message arrives.
     pause: Duration,
 }
 
-/// What a host does for one replica. See [the crate](crate).
+/// The state machine that decides what a host does next for one replica.
+///
+/// See the [crate documentation](crate) for the event loop that a host runs around it.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+///
+/// use dayfly_driver::{Driver, FrameId, Host, Lease, Now, Policy, Task};
+///
+/// struct MyHost;
+///
+/// impl Host for MyHost {
+///     type Frame = (FrameId, Vec<u8>);
+///     type Body = Vec<u8>;
+///     type Request = String;
+///     type Answer = String;
+///
+///     fn frame_id(frame: &Self::Frame) -> FrameId {
+///         frame.0
+///     }
+///
+///     fn body_bytes(body: &Self::Body) -> usize {
+///         body.len()
+///     }
+/// }
+///
+/// let policy = Policy {
+///     lease: Lease::Standing { lease_ms: 10_000 },
+///     confirm: Duration::from_secs(10),
+///     settle: Duration::from_secs(2),
+///     prompt: true,
+///     save_every: Duration::ZERO,
+///     log_over_link: false,
+///     is_model: false,
+/// };
+/// let now = Now { wall: Duration::from_secs(1_000), steady: Duration::ZERO };
+/// let mut driver = Driver::<MyHost>::new(policy, now);
+///
+/// // The host has connected to the broker and found an empty inbox.
+/// driver.linked(0, now);
+/// driver.begin(now);
+///
+/// // The only task is to call `lifecycle.wake` with the end of the awake period.
+/// assert!(matches!(driver.next(now), Some(Task::Wake(1_010_000))));
+/// assert!(driver.next(now).is_none());
+///
+/// // The period must be renewed when half of it has passed.
+/// assert_eq!(driver.due(now), Some(Duration::from_secs(5)));
+/// ```
 pub struct Driver<H: Host> {
     policy: Policy,
     phase: Phase,
     link: LinkState,
-    /// The host has a link, or an attempt to get one, that it has not been told to end.
+    /// Whether the host has a connection or connection attempt that the driver has not yet closed.
     is_attached: bool,
-    /// A link was lost, and the component has not been told.
+    /// Whether a lost broker connection still has to be reported to the component.
     has_lost_link: bool,
-    /// The broker may have lost the log, and the component has not been told.
+    /// Whether a possible loss of the broker log still has to be reported to the component.
     doubts_log: bool,
     backoff: Backoff,
-    /// Where the turn has got to.
+    /// Index of the next step to run in `STEPS`.
     step: usize,
     actions: VecDeque<Action<H>>,
 
-    // What the component said last.
+    // Values from the component's most recent effects.
     next_tick: Option<Duration>,
     serves_anyone: bool,
     is_quiet: bool,
     wants_log: bool,
-    /// It has started anew, and the host has not done its part.
+    /// Whether the component has restarted with empty state and the host has yet to reconnect.
     is_anew: bool,
 
-    /// The next effects are those of a tick.
+    /// Whether the next effects come from a call to `lifecycle.tick`.
     is_ticking: bool,
-    /// No tick comes before.
+    /// Earliest time of the next tick, on the monotonic clock.
     tick_after: Duration,
-    /// Until when it has announced to be awake; none while it is frozen.
+    /// Announced end of the awake period (wall clock), or `None` while frozen.
     awake_until: Option<Duration>,
-    /// The last `wake` was called without a link: nobody has heard of it.
+    /// Whether the last `wake` call happened while disconnected, so that no peer received it.
     is_unannounced: bool,
-    /// It is to be awake until then.
+    /// Requested new end of the awake period, not yet passed to the component.
     prolonged: Option<Duration>,
-    /// What ends a granted period early.
+    /// Idle time after which an awake period granted by the platform ends early.
     quiet: Option<Duration>,
-    /// Quiet ends no period before.
+    /// Wall-clock time before which idleness does not end the awake period.
     held_until: Duration,
-    /// Since when nobody has asked it anything.
+    /// Time of the most recent request or incoming message.
     idle_since: Duration,
-    /// It has started anew, and waits for a link until then, before it gets what is stored.
+    /// After a component restart, how long to wait for a connection before reloading the
+    /// checkpoint, as a deadline.
     renewing: Option<Duration>,
     catch_up: Option<CatchUp>,
     is_reading_log: bool,
     wakes: u64,
-    /// How many writes were not with the broker when that was counted last.
+    /// Number of writes that the broker had not confirmed at the last count.
     unsent: usize,
-    /// The host waits for the answer to a call of a trigger.
+    /// Whether a trigger's webhook call is in progress.
     is_calling: bool,
 
     frames: Frames,
     answers: Answers<H::Answer>,
     gathering: Gathering,
     saves: Saves,
-    // What has come and was not given to the component.
+    // Inputs that have not been passed to the component yet.
     receipts: Vec<Receipt>,
     messages: Messages<H>,
     log: VecDeque<(Vec<H::Body>, bool)>,
@@ -129,7 +185,7 @@ pub struct Driver<H: Host> {
 }
 
 impl<H: Host> Driver<H> {
-    /// For a replica that is about to start, without a link.
+    /// Creates a disconnected driver for a replica that is about to start.
     pub fn new(policy: Policy, now: Now) -> Self {
         Self {
             policy,
@@ -173,8 +229,10 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// The replica has been started, and has what was stored: its life begins as its lease says. The host has tried to connect before
-    /// that, so a broker that is away is not waited for.
+    /// Starts the replica's lifecycle according to `Policy::lease`.
+    ///
+    /// Call this after starting the component, loading any checkpoint and trying to connect. The
+    /// driver does not wait for the broker if that attempt failed.
     pub fn begin(&mut self, now: Now) {
         match self.policy.lease {
             Lease::Standing { .. } => self.wake(None, now),
@@ -186,19 +244,21 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    // What the component asks for.
+    // Effects of component calls.
 
-    /// Takes the effects of a call, whoever made it and why.
+    /// Processes the effects of a component call. The host must pass the effects of every call
+    /// here.
     pub fn take(&mut self, effects: Effects<H::Frame>, now: Now) {
         self.next_tick = effects.next_tick.map(Duration::from_millis);
-        // What a tick asks for comes after it.
+        // Rate-limit only ticks that were requested by another tick.
         let ticked = std::mem::take(&mut self.is_ticking);
         self.tick_after = if ticked { now.steady + TICK_MIN } else { Duration::ZERO };
         self.is_quiet = effects.quiet;
         self.wants_log = effects.replay;
         if effects.started_anew {
             self.is_anew = true;
-            // What its former life took in was not passed on, and goes back with the link.
+            // The previous incarnation never forwarded these messages. The broker requeues them
+            // when the connection closes.
             self.messages.clear();
         }
         let done = self.messages.note_done(effects.done_with);
@@ -210,7 +270,7 @@ impl<H: Host> Driver<H> {
         for frame in &effects.frames {
             self.frames.add(H::frame_id(frame), is_linked.then_some(now.steady));
         }
-        // Without a link the frames are failed when there is one again.
+        // Frames produced while disconnected are reported as failed after reconnecting.
         if !is_linked {
             return;
         }
@@ -220,20 +280,22 @@ impl<H: Host> Driver<H> {
         if !effects.frames.is_empty() {
             self.actions.push_back(Action::Publish(effects.frames));
         }
-        // Frames go out first: an answer to a request is on its way before the request is forgotten.
+        // Publish before acknowledging, so that a peer's request stays queued until its response is
+        // sent.
         if !done.is_empty() {
             self.actions.push_back(Action::Acknowledge(done));
         }
     }
 
-    /// The next thing to carry out that takes no time.
+    /// Returns the next pending action, which the host can perform without blocking.
     pub fn next_action(&mut self) -> Option<Action<H>> {
         self.actions.pop_front()
     }
 
-    // The broker.
+    // Broker events.
 
-    /// There is a link. So many messages that wait in the inbox are to be taken in before requests are answered.
+    /// Reports that the broker connection is established. `backlog` is the number of inbox messages
+    /// to process before serving requests.
     pub fn linked(&mut self, backlog: usize, now: Now) {
         self.link = LinkState::Up;
         self.is_attached = true;
@@ -244,12 +306,14 @@ impl<H: Host> Driver<H> {
             self.actions.push_back(Action::ServeAnyone(true));
         }
         if let Phase::Parting(parting) = &mut self.phase {
-            // What failed comes at once then, and so does what was announced to nobody.
+            // Repeat `suspend` or `leave`, so that the component immediately resends failed frames
+            // and the announcement that no peer received.
             (parting.is_told, parting.farewell_is_due) = (false, false);
         }
     }
 
-    /// The link is gone, or an attempt to make one has failed. `chance` is drawn from 0 to 1.
+    /// Reports that the connection was lost or that a connection attempt failed. `jitter` is a
+    /// random number between 0 and 1, used for the reconnect delay.
     pub fn unlinked(&mut self, chance: f64, now: Now) {
         self.has_lost_link |= self.is_linked();
         let pause = self.backoff.pause(chance);
@@ -262,18 +326,21 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// The broker did not confirm the end of a link, so it may still hold messages for it.
+    /// Reports that the broker did not confirm closing a connection, so it may still hold
+    /// unacknowledged messages for that connection.
     pub fn abandoned_link(&mut self) {
         self.has_lost_link = true;
     }
 
-    /// The log may lack what the replica has: it, or an inbox that the replica had, was not there when the host connected, or the state
-    /// comes from a folder.
+    /// Reports that the broker log may lack data that the replica has. This is the case if the log
+    /// or the replica's previous inbox was missing on connect, or if the state was loaded from a
+    /// directory.
     pub fn doubt_log(&mut self) {
         self.doubts_log = true;
     }
 
-    /// What came over the link and was not taken in comes again; what was published may or may not have arrived.
+    /// Drops per-connection state. The broker redelivers unprocessed messages, and frames in flight
+    /// have an unknown outcome.
     fn forget_link(&mut self, retry_at: Duration) {
         self.link = LinkState::Down(retry_at);
         self.frames.unlink();
@@ -286,19 +353,20 @@ impl<H: Host> Driver<H> {
         self.is_reading_log = false;
     }
 
-    /// The broker said what became of frames.
+    /// Reports the broker's publish outcomes for frames.
     pub fn settled(&mut self, outcomes: impl IntoIterator<Item = (FrameId, Verdict)>, now: Now) {
         self.backoff.reset();
         let receipts = outcomes.into_iter().filter_map(|(id, verdict)| self.frames.settle(id, verdict, now.steady));
         self.receipts.extend(receipts);
     }
 
-    /// Whether messages are taken in. What comes while an awake period ends is not, and comes again after the freeze, or to another.
+    /// Returns whether the replica accepts broker messages. Messages that arrive while it is
+    /// suspending are ignored; the broker redelivers them after the freeze or to another replica.
     pub fn takes_messages(&self) -> bool {
         matches!(self.phase, Phase::Awake | Phase::Waking { .. })
     }
 
-    /// A queue delivered a message, to be acknowledged by its tag.
+    /// Reports a message delivered from a queue. `tag` is the delivery tag used to acknowledge it.
     pub fn delivered(&mut self, source: Source, tag: u64, body: H::Body, now: Now) {
         self.backoff.reset();
         if self.takes_messages() {
@@ -310,56 +378,63 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// The next messages of the log. With `end` they are the last ones.
+    /// Passes the next messages read from the broker log. `end` marks the last batch.
     pub fn log(&mut self, bodies: Vec<H::Body>, end: bool) {
         if self.is_reading_log {
             self.log.push_back((bodies, end));
         }
     }
 
-    // Whoever wants something of it.
+    // Requests and lifecycle commands.
 
-    /// Someone has a request. It is answered when the replica is awake, and wakes it, unless its awake periods are granted: then a
-    /// frozen one drops it.
+    /// Queues a client request, which is served once the replica is awake.
+    ///
+    /// The request wakes a frozen replica, except under `Lease::Granted`, where it is dropped.
     pub fn ask(&mut self, request: H::Request) {
         if !self.is_frozen() || self.policy.lease.span().is_some() {
             self.requests.push_back(request);
         }
     }
 
-    /// The same without being kept awake by it, and not waiting for what waited in the inbox. A frozen one drops it.
+    /// Queues a request that neither extends the awake period nor waits for the inbox backlog. A
+    /// frozen replica drops the request.
     pub fn look(&mut self, request: H::Request) {
         if self.awake_until.is_some() {
             self.looks.push_back(request);
         }
     }
 
-    /// An answer is to wait for this frame.
+    /// Holds a response until the broker confirms frame `id`.
     pub fn answer_after(&mut self, id: FrameId, answer: H::Answer, now: Now) {
         self.answers.add(id, now.steady + self.policy.confirm, answer);
         self.gathering.note_write();
     }
 
-    /// A request [awaits a lease](crate::awaits_lease): it comes again as a task whenever the component may have its answer. It is dropped
-    /// when the awake period ends, or after 10 s; the host then tells its client that nothing was applied.
+    /// Parks a request that [awaits a counter lease](crate::awaits_lease), to be retried whenever
+    /// the component's state may have changed.
+    ///
+    /// The request is dropped when the awake period ends, or after 10 s. The host then reports to
+    /// the client that nothing was applied.
     pub fn park(&mut self, request: H::Request, now: Now) {
         if self.is_awake() {
             self.parked.add(request, now.steady);
         }
     }
 
-    /// Whether the host waits for the answer to a call of a trigger. That prolongs an awake period as an invocation does.
+    /// Sets whether a trigger's webhook call is in progress. Like a request, a pending call extends
+    /// the awake period.
     pub fn calling(&mut self, is_calling: bool) {
         self.is_calling = is_calling;
     }
 
-    /// Forgets answers that nobody waits for any more.
+    /// Drops the pending responses for which `is_wanted` returns `false`, such as those of
+    /// disconnected clients.
     pub fn retain_answers(&mut self, is_wanted: impl FnMut(&H::Answer) -> bool) {
         self.answers.retain(is_wanted);
     }
 
-    /// The host has messages that it took from the broker by itself, and waits until the component is done with them. A frozen
-    /// replica drops them.
+    /// Queues messages that the host received outside the driver's connection, and returns the
+    /// response as an action once the component is done with them. A frozen replica drops them.
     pub fn hand_in(&mut self, bodies: Vec<H::Body>, answer: H::Answer, now: Now) {
         if self.awake_until.is_some() {
             self.idle_since = now.steady;
@@ -367,7 +442,8 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// It is to be awake until then; without a time, for as long as its lease says.
+    /// Wakes the replica, or keeps it awake, until `until_ms`. `None` uses the period length from
+    /// the policy.
     pub fn wake(&mut self, until_ms: Option<Timestamp>, now: Now) {
         let until = until_ms.map(Duration::from_millis);
         match &self.phase {
@@ -384,7 +460,8 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// A platform grants this period. One that lasts is prolonged, never shortened: everyone was told of it.
+    /// Applies an awake period granted by the platform. The current period may be extended but is
+    /// never shortened, because it was announced to all peers.
     pub fn grant(&mut self, grant: Grant, now: Now) {
         let until = Duration::from_millis(grant.until_ms);
         match grant.quiet_ms {
@@ -394,11 +471,12 @@ impl<H: Host> Driver<H> {
         if self.awake_until.is_none_or(|awake_until| awake_until < until) {
             self.wake(Some(grant.until_ms), now);
         }
-        // What it was granted for comes now.
+        // The event that caused the grant is about to arrive, so restart the idle timer.
         self.idle_since = now.steady;
     }
 
-    /// Its awake period is to end. A broker that takes none of its writes is waited for so long.
+    /// Begins to freeze the replica. The flush of its writes is abandoned if the broker makes no
+    /// progress for `timeout`.
     pub fn suspend(&mut self, patience: Duration, now: Now) {
         match &mut self.phase {
             Phase::Parting(parting) => parting.patience = parting.patience.max(patience),
@@ -407,7 +485,8 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// It is to say farewell, awake or frozen, and then to be gone.
+    /// Begins a graceful shutdown: the replica, whether awake or frozen, announces that it is
+    /// leaving the cluster.
     pub fn leave(&mut self, patience: Duration, now: Now) {
         self.part(true, patience, now);
     }
@@ -416,15 +495,15 @@ impl<H: Host> Driver<H> {
         let was_complete = self.awake_until.is_some() && self.serves_anyone;
         let parting = Parting::new(leaves, patience, self.policy.settle, self.is_linked(), was_complete);
         self.phase = Phase::Parting(parting);
-        // The component gives up their leases.
+        // The component abandons the counter leases of parked requests when it is suspended.
         self.parked = Parked::default();
         if !self.is_linked() {
-            // An attempt that is under way may be in a long pause.
+            // Reconnect immediately, because the current backoff delay may be long.
             (self.backoff, self.link) = (Backoff::in_haste(), LinkState::Down(now.steady));
         }
     }
 
-    /// Someone wants it awake while its awake period ends: that is cut short.
+    /// Cuts short a suspension in progress, because the replica needs to wake again.
     pub fn hurry(&mut self, now: Now) {
         let is_linked = self.is_linked();
         if let Phase::Parting(parting) = &mut self.phase {
@@ -432,7 +511,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// So many writes are not with the broker.
+    /// Reports the number of writes that the broker has not confirmed yet.
     pub fn unsent(&mut self, count: usize, now: Now) {
         self.unsent = count;
         if let Phase::Parting(parting) = &mut self.phase {
@@ -440,44 +519,44 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// What was to be stored has been, or could not be.
+    /// Reports that a checkpoint save has finished, and whether it succeeded.
     pub fn saved(&mut self, is_stored: bool, now: Now) {
         self.saves.end(is_stored, now.steady);
     }
 
-    // What can be told of it.
+    // Status accessors.
 
-    /// Until when it has announced to be awake; none if it is frozen.
+    /// Returns the announced end of the awake period, or `None` if the replica is frozen.
     pub fn awake_until_ms(&self) -> Option<Timestamp> {
         self.awake_until.map(millis)
     }
 
-    /// Nothing of it runs, until someone wants it awake.
+    /// Returns whether the replica is frozen or has left the cluster.
     pub fn is_frozen(&self) -> bool {
         matches!(self.phase, Phase::Frozen | Phase::Gone)
     }
 
-    /// It receives, ticks and answers.
+    /// Returns whether the replica is processing messages, ticks and requests.
     pub fn is_awake(&self) -> bool {
         matches!(self.phase, Phase::Awake)
     }
 
-    /// Its awake period ends.
+    /// Returns whether the replica is flushing its writes before it freezes or leaves.
     pub fn is_parting(&self) -> bool {
         matches!(self.phase, Phase::Parting(_))
     }
 
-    /// The same, and it will be gone.
+    /// Returns whether the replica is flushing its writes before it leaves the cluster.
     pub fn is_leaving(&self) -> bool {
         matches!(&self.phase, Phase::Parting(parting) if parting.leaves)
     }
 
-    /// The log is to be read on.
+    /// Returns whether the host should continue reading the broker log.
     pub fn is_reading_log(&self) -> bool {
         self.is_reading_log
     }
 
-    /// It is to be awake, and is not ready to answer yet.
+    /// Returns whether the replica is waking up and not yet ready to serve requests.
     pub fn is_waking(&self) -> bool {
         matches!(self.phase, Phase::Waking { .. })
             || self.is_anew
@@ -486,38 +565,40 @@ impl<H: Host> Driver<H> {
             || self.prolonged.is_some()
     }
 
-    /// It is awake and has all of the database that it heard of, or had until its awake period began to end.
+    /// Returns whether the replica is awake and has finished bootstrapping. During a suspension,
+    /// returns the value from when the suspension began.
     pub fn is_complete(&self) -> bool {
         let was_complete = matches!(&self.phase, Phase::Parting(parting) if parting.was_complete);
         self.awake_until.is_some() && (self.serves_anyone || was_complete)
     }
 
-    /// The component has nothing left to do.
+    /// Returns whether the component reported that it has no pending work.
     pub fn is_quiet(&self) -> bool {
         self.is_quiet
     }
 
-    /// There is a link.
+    /// Returns whether the broker connection is established.
     pub fn is_linked(&self) -> bool {
         self.link == LinkState::Up
     }
 
-    /// How many frames the broker has not settled.
+    /// Returns the number of frames whose publish outcome the component has not received yet.
     pub fn unsettled(&self) -> usize {
         self.frames.len() + self.receipts.len()
     }
 
-    /// How many answers are owed.
+    /// Returns the number of requests still waiting for a response.
     pub fn unanswered(&self) -> usize {
         self.answers.len() + self.messages.waiting() + self.parked.len()
     }
 
-    /// How many writes were not with the broker when an awake period last ended; counted on until it has.
+    /// Returns the number of unconfirmed writes at the end of the last awake period. The count is
+    /// updated while a suspension is in progress.
     pub fn unsent_writes(&self) -> usize {
         self.unsent
     }
 
-    /// How many awake periods it has begun.
+    /// Returns the number of awake periods started so far.
     pub fn wakes(&self) -> u64 {
         self.wakes
     }

@@ -4,14 +4,14 @@
 //! covers the client's own write, all earlier dots of its writer, the writes that the replica made
 //! on its own, and those that it received from peers.
 
-/// Why a response must wait until the state is stored.
+/// The reason why a response must wait until the replica's state is in the checkpoint store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disclosure {
-    /// It acknowledges a write, even one that had nothing to change. If the store fails, the
+    /// The response acknowledges a write, even one that changed nothing. If the store fails, the
     /// write remains applied.
     Acknowledgement,
-    /// It reveals data: by a value, a session token, or an error such as "no such key". If the
-    /// store fails, the client can safely send the request again.
+    /// The response reveals data through a value, a session token, or an error such as "no such
+    /// key". If the store fails, the client can safely send the request again.
     Observation,
 }
 

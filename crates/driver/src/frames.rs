@@ -1,24 +1,24 @@
-//! The frames whose outcome is not known.
+//! Tracks outgoing frames until the broker confirms or rejects them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::host::{FrameId, Receipt, Verdict};
 
-/// The frames whose outcome is not known.
+/// The outgoing frames whose publish outcome is still unknown.
 #[derive(Debug, Default)]
 pub(crate) struct Frames {
-    /// Those that the present link has, and since when.
+    /// Frames published on the current connection, with their publish times.
     under_way: BTreeMap<FrameId, Duration>,
-    /// Those that no present link knows of: made without one, or published over one that broke. They are failed when there is
-    /// another, and the component sends again what still matters.
+    /// Frames produced while disconnected, or published on a connection that broke. They are
+    /// reported as failed after reconnecting, and the component resends those it still needs.
     stale: BTreeSet<FrameId>,
-    /// How long the broker takes to confirm a frame, smoothed.
+    /// Moving average of the broker's confirm latency.
     pub(crate) confirm_time: Duration,
 }
 
 impl Frames {
-    /// A frame was made, and published at that time; none: there was no link.
+    /// Records a new frame. `published` is its publish time, or `None` if there was no connection.
     pub(crate) fn add(&mut self, id: FrameId, published: Option<Duration>) {
         match published {
             Some(at) => drop(self.under_way.insert(id, at)),
@@ -26,19 +26,19 @@ impl Frames {
         }
     }
 
-    /// The link is gone.
+    /// Marks all frames in flight as stale after the connection is lost.
     pub(crate) fn unlink(&mut self) {
         self.stale.extend(std::mem::take(&mut self.under_way).into_keys());
     }
 
-    /// The broker said what became of a frame; none, if it was not asked.
+    /// Records the publish outcome of a frame. Returns `None` if the frame was not in flight.
     pub(crate) fn settle(&mut self, id: FrameId, verdict: Verdict, now: Duration) -> Option<Receipt> {
         let took = now.saturating_sub(self.under_way.remove(&id)?);
         self.confirm_time = (7 * self.confirm_time + took) / 8;
         Some(Receipt { id, verdict, took: Some(took) })
     }
 
-    /// Fails what no present link knows of.
+    /// Removes all stale frames and returns a failure receipt for each.
     pub(crate) fn fail_stale(&mut self) -> impl Iterator<Item = Receipt> + use<> {
         let stale = std::mem::take(&mut self.stale);
         stale.into_iter().map(|id| Receipt { id, verdict: Verdict::Failed, took: None })
@@ -52,7 +52,7 @@ impl Frames {
         self.stale.contains(&id)
     }
 
-    /// Since when a frame is under way.
+    /// Returns the publish time of a frame, or `None` if it is not in flight.
     pub(crate) fn published(&self, id: FrameId) -> Option<Duration> {
         self.under_way.get(&id).copied()
     }
@@ -61,7 +61,6 @@ impl Frames {
         self.under_way.is_empty()
     }
 
-    /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.under_way.len() + self.stale.len()
     }

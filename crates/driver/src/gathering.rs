@@ -1,7 +1,8 @@
-//! Group commit: when to send the writes that clients wait for.
+//! Group commit: decides when to send a write batch that clients are waiting for.
 //!
-//! A frame takes as much processor time, here and at the broker, as dozens of requests, whatever is in it. So a lone write is sent at
-//! once, and writes that come together share a frame. `config.burst-ms` bounds each of these waits.
+//! Regardless of its size, a frame costs the replica and the broker as much CPU time as dozens of
+//! requests. A single write is therefore sent immediately, while concurrent writes share a frame.
+//! `config.burst-ms` limits every delay in this module.
 
 use std::time::Duration;
 
@@ -9,28 +10,32 @@ use crate::answers::Answers;
 use crate::frames::Frames;
 use crate::host::FrameId;
 
-/// How long a frame gathers for each write that is waited for, while an earlier one is under way.
+/// Batching delay per pending write while an earlier frame is in flight.
 const GATHER_A_WRITE: Duration = Duration::from_micros(40);
-/// So many writes are worth a frame whatever is under way.
+/// A batch with this many writes is sent even if an earlier frame is still in flight.
 const WORTH_A_FRAME: usize = 60;
-/// The next writes of so many clients are waited for as long as the broker takes to confirm a frame.
+/// Scales the wait for just-acknowledged clients: this many clients get one confirm latency to send
+/// their next writes.
 const CLIENTS_A_CONFIRMATION: u32 = 16;
-/// More clients than this are not waited for: it is better that the broker works for some while the others are answered.
+/// Above this number of clients, a batch does not wait for more writes. It is faster to let the
+/// broker process one group while the replica responds to another.
 const CLIENTS_MAX: usize = 64;
-/// A shorter wait is not begun: a host's timer would make a millisecond of it.
+/// Shorter waits are skipped, because a host's timer would round them up to a millisecond.
 const WAIT_MIN: Duration = Duration::from_micros(200);
 
-/// Busy clients write again as soon as they are answered. A frame that left just before that would split them into two groups, which
-/// then take a frame each for ever. So the next frame waits a moment for those that were just answered.
+/// Delays the next write batch briefly for clients that were just acknowledged.
+///
+/// Busy clients write again as soon as they get a response. Sending a frame just before those
+/// writes arrive would permanently split the clients into two groups, each needing a frame.
 #[derive(Debug, Default)]
 pub(crate) struct Gathering {
-    /// How many writes are expected, and until when.
+    /// Number of further writes expected to arrive before `until`.
     expected: u32,
     until: Duration,
 }
 
 impl Gathering {
-    /// `others`: how many still wait.
+    /// Records that `clients` writes were acknowledged while `others` are still pending.
     pub(crate) fn note_answered(&mut self, clients: usize, others: usize, frames: &Frames, now: Duration) {
         if clients == 0 {
             return;
@@ -46,20 +51,24 @@ impl Gathering {
         self.expected = self.expected.saturating_sub(1);
     }
 
-    /// Until when more writes are expected; none: they have come, or their time is over.
+    /// Returns the deadline for the expected writes, or `None` if all have arrived or it has
+    /// passed.
     pub(crate) fn expects_until(&self, now: Duration) -> Option<Duration> {
         Some(self.until).filter(|until| self.expected > 0 && now < *until)
     }
 
-    /// Whether to send now: somebody waits for writes that have no frame yet, no more are expected, and each earlier frame that somebody
-    /// waits for has been under way for a while. So a distant broker works on one frame while the next is gathered.
+    /// Returns whether the open write batch should be sent now.
+    ///
+    /// That is the case if a client is waiting for the batch, no more writes are expected, and
+    /// every earlier awaited frame has been in flight long enough. A distant broker thus processes
+    /// one frame while the next batch is being filled.
     pub(crate) fn is_due<A>(&self, answers: &Answers<A>, frames: &Frames, now: Duration) -> bool {
         let is_made = |id: FrameId| frames.published(id).is_some() || frames.is_stale(id);
-        // The ids ascend, so the burst's is the last.
+        // Frame ids increase, so the open batch has the highest id.
         let Some((_, writes)) = answers.awaited().next_back().filter(|(id, _)| !is_made(*id)) else { return false };
         let gathers = (frames.confirm_time / 2).max(GATHER_A_WRITE * u32::try_from(answers.len()).unwrap_or(u32::MAX));
         let has_gathered = |since| writes >= WORTH_A_FRAME || now.saturating_sub(since) >= gathers;
-        // Without a link nothing is gained by sending more frames.
+        // Stale frames mean that the connection is down, so sending another frame would not help.
         self.expects_until(now).is_none()
             && answers.awaited().all(|(id, _)| !frames.is_stale(id) && frames.published(id).is_none_or(has_gathered))
     }

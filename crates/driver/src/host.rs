@@ -1,4 +1,5 @@
-//! What a driver has to know of its host: the words of `wit/`, and which types the host has for the rest.
+//! The types shared between the driver and its host: mirrors of the types in `wit/`, and a trait
+//! for the host's own types.
 
 use std::time::Duration;
 
@@ -7,37 +8,39 @@ pub use dayfly_amqp::Verdict;
 /// Identifies a frame within one incarnation.
 pub type FrameId = u64;
 
-/// Wall-clock time in milliseconds since 1970, as the component has it.
+/// Wall-clock time in milliseconds since the Unix epoch, as used by the component.
 pub type Timestamp = u64;
 
-/// The types of a host's client of the broker, and of its binding of the component. A driver only passes them on.
+/// The types that a host uses for its broker client and component bindings. The driver treats them
+/// as opaque.
 pub trait Host {
-    /// A frame that the component made.
+    /// An outgoing frame produced by the component.
     type Frame;
-    /// The body of a message.
+    /// The body of an incoming broker message.
     type Body;
-    /// A request, with whoever asked.
+    /// A client request, together with the means to respond to it.
     type Request;
-    /// Whoever waits for something, with what they get.
+    /// A pending response, together with its recipient.
     type Answer;
 
-    /// The frame's id.
+    /// Returns the id of a frame.
     fn frame_id(frame: &Self::Frame) -> FrameId;
 
-    /// How many bytes a body has.
+    /// Returns the size of a message body in bytes.
     fn body_bytes(body: &Self::Body) -> usize;
 }
 
-/// What the clocks show.
+/// The current time on the wall clock and the monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// The time since 1970, which the component's times refer to. It may jump.
+    /// Time since the Unix epoch, which the component's timestamps use. It may jump.
     pub wall: Duration,
-    /// The time since any fixed point. It only goes on.
+    /// Monotonic time since an arbitrary fixed point.
     pub steady: Duration,
 }
 
-/// What a call of the component asks for: `effects` of `wit/types.wit`, which says what each field means.
+/// The work that a component call requests from the host. The fields are documented under `effects`
+/// in `wit/types.wit`.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "documented in wit/")]
 pub struct Effects<Frame> {
@@ -50,13 +53,13 @@ pub struct Effects<Frame> {
     pub done_with: u64,
 }
 
-/// A frame's outcome.
+/// The result of publishing a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipt {
-    /// Which frame.
+    /// The id of the published frame.
     pub id: FrameId,
-    /// What became of it.
+    /// Whether the broker confirmed, rejected or returned the frame.
     pub verdict: Verdict,
-    /// How long that took from its publishing on; none: it was published over no link, or over one that broke.
+    /// Time from publishing to the outcome, or `None` if the connection was down or broke.
     pub took: Option<Duration>,
 }

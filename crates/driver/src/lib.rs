@@ -1,16 +1,19 @@
-//! What a host does for its replica, as a state machine without I/O: what happens goes in, what is to be done comes out, and time and
-//! chance are arguments.
+//! The logic of a Dayfly host, as a state machine without I/O. Events go in and tasks come out. The
+//! current time and random numbers are passed as arguments.
 //!
-//! **A host** starts an instance of the component, makes a [`Driver`], gives it the effects of the start by [`Driver::take`], hands in
-//! stored state if there is some, and calls [`Driver::begin`]. Then, over and over:
+//! A host starts an instance of the component, creates a [`Driver`], passes the effects of the
+//! start to [`Driver::take`], loads any checkpoint, and calls [`Driver::begin`]. It then runs this
+//! loop:
 //!
-//! 1. It carries out each [`Task`] of [`Driver::next`] until there is none. Most are calls of the component, whose effects go to
-//!    [`Driver::take`] at once.
-//! 2. Before each task and after each [`Driver::take`] it carries out every [`Action`] of [`Driver::next_action`].
-//! 3. It waits until something happens or [`Driver::due`] is over, and reports what happened: [`Driver::linked`],
-//!    [`Driver::unlinked`], [`Driver::settled`], [`Driver::delivered`], [`Driver::log`], [`Driver::saved`], [`Driver::ask`], ….
+//! 1. Run each [`Task`] from [`Driver::next`] until it returns `None`. Most tasks call the
+//!    component; pass their effects to [`Driver::take`] immediately.
+//! 2. Before each task and after each [`Driver::take`], perform every [`Action`] from
+//!    [`Driver::next_action`].
+//! 3. Wait for an event or until [`Driver::due`]. Report the event with [`Driver::linked`],
+//!    [`Driver::unlinked`], [`Driver::settled`], [`Driver::delivered`], [`Driver::log`],
+//!    [`Driver::saved`], [`Driver::ask`] or a similar method.
 //!
-//! Where hosts differ, they say so by their [`Policy`].
+//! Differences between platforms are expressed in the [`Policy`].
 
 mod answers;
 mod backoff;

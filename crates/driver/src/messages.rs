@@ -1,8 +1,9 @@
-//! Messages on their way into the component, and what is owed for them: an acknowledgement to the broker, or an answer to whoever
-//! handed them in.
+//! Batches incoming messages for the component, and tracks when each can be acknowledged to the
+//! broker or reported as processed to the host.
 //!
-//! A message of the queue `combiner` may be forgotten once the component is done with it (`effects.done-with`), since what was made of it
-//! has been confirmed then. Until then the broker keeps it for the next combiner.
+//! A message from the `combiner` queue is acknowledged only once `effects.done-with` covers it,
+//! which means that the combined frame containing it has been confirmed. Until then the broker
+//! keeps the message for the next combiner.
 
 use std::collections::VecDeque;
 
@@ -10,32 +11,33 @@ use dayfly_amqp::Source;
 
 use crate::host::Host;
 
-/// How many messages the component takes in at once: enough that a call costs little a message.
+/// Maximum number of messages per `inbox.receive` call, large enough to amortize the call overhead.
 pub const BATCH_MESSAGES_MAX: usize = 256;
 
-/// How many bytes it takes in at once, unless it is one message: a call stays short, and what it takes for a moment the component keeps.
+/// Maximum bytes per `inbox.receive` call, unless a single message is larger. This keeps calls
+/// short and bounds peak memory, which a WebAssembly instance never releases.
 pub const BATCH_BYTES_MAX: usize = 128 << 10;
 
 struct Message<H: Host> {
     body: H::Body,
-    /// The queue that it came from, and its tag there; none: the host brought it by itself.
+    /// Source queue and delivery tag, or `None` if the host supplied the message directly.
     from: Option<(Source, u64)>,
-    /// Who waits until the component is done with it and with those before it.
+    /// Response to send once the component is done with this message and all earlier ones.
     answer: Option<H::Answer>,
 }
 
-/// The messages of a replica.
+/// The incoming messages of a replica, from arrival to acknowledgement.
 pub(crate) struct Messages<H: Host> {
     arrived: VecDeque<Message<H>>,
-    /// How many were taken in since the start, over all links.
+    /// Total number of messages passed to the component, across all connections.
     count: u64,
-    /// Which of them are of `combiner` and not acknowledged, counted from 1, with their tags; ascending.
+    /// Unacknowledged `combiner` messages as (1-based message number, delivery tag), in order.
     combining: VecDeque<(u64, u64)>,
-    /// Tags of others that were taken in: to be acknowledged once the effects of that are carried out.
+    /// Delivery tags from other queues, acknowledged after the effects of their batch are applied.
     taken: Vec<u64>,
-    /// Who waits for the component to be done, and with how many messages; ascending.
+    /// Pending responses, each with the `done_with` count that releases it, in ascending order.
     waiting: VecDeque<(u64, H::Answer)>,
-    /// With how many it is done.
+    /// Number of messages that the component has finished with.
     done_with: u64,
 }
 
@@ -53,12 +55,13 @@ impl<H: Host> Default for Messages<H> {
 }
 
 impl<H: Host> Messages<H> {
-    /// A queue delivered one.
+    /// Queues a message delivered by the broker.
     pub(crate) fn deliver(&mut self, source: Source, tag: u64, body: H::Body) {
         self.arrived.push_back(Message { body, from: Some((source, tag)), answer: None });
     }
 
-    /// The host brought some, and waits until the component is done with them. They come after all that was taken in.
+    /// Queues messages supplied by the host. The response is released once the component is done
+    /// with them and with all earlier messages.
     pub(crate) fn hand_in(&mut self, bodies: Vec<H::Body>, answer: H::Answer) {
         let mut messages: Vec<_> = bodies.into_iter().map(|body| Message { body, from: None, answer: None }).collect();
         match messages.last_mut() {
@@ -68,7 +71,8 @@ impl<H: Host> Messages<H> {
         self.arrived.extend(messages);
     }
 
-    /// The next ones that the component is to take in, and how many of them came from the inbox. Empty, if none wait.
+    /// Returns the next batch for the component, which may be empty, and the number of inbox
+    /// messages in it.
     pub(crate) fn batch(&mut self) -> (Vec<H::Body>, usize) {
         let (mut batch, mut bytes, mut from_inbox) = (Vec::new(), 0, 0);
         while batch.len() < BATCH_MESSAGES_MAX
@@ -91,7 +95,8 @@ impl<H: Host> Messages<H> {
         (batch, from_inbox)
     }
 
-    /// The component is done with so many from the first on. Gives the tags of what is to be acknowledged now.
+    /// Records that the component is done with the first `count` messages. Returns the delivery
+    /// tags that can now be acknowledged.
     pub(crate) fn note_done(&mut self, count: u64) -> Vec<u64> {
         self.done_with = count;
         let mut tags = Vec::new();
@@ -102,19 +107,20 @@ impl<H: Host> Messages<H> {
         tags
     }
 
-    /// One who need not wait any longer.
+    /// Removes and returns the next response whose messages have all been processed.
     pub(crate) fn answered(&mut self) -> Option<H::Answer> {
         self.waiting.pop_front_if(|(last, _)| *last <= self.done_with).map(|(_, answer)| answer)
     }
 
-    /// The link is gone: what it brought comes again. What the host handed in stays.
+    /// Drops broker messages after a disconnect, since they will be redelivered. Keeps messages
+    /// supplied by the host.
     pub(crate) fn unlink(&mut self) {
         self.arrived.retain(|message| message.from.is_none());
         self.combining.clear();
         self.taken.clear();
     }
 
-    /// Nothing will be made of any of them here: whoever waits for that is dropped.
+    /// Drops all messages and the responses waiting for them.
     pub(crate) fn clear(&mut self) {
         self.unlink();
         self.arrived.clear();
@@ -125,7 +131,7 @@ impl<H: Host> Messages<H> {
         !self.arrived.is_empty()
     }
 
-    /// How many wait for the component to be done.
+    /// Returns the number of responses waiting for their messages to be processed.
     pub(crate) fn waiting(&self) -> usize {
         self.waiting.len() + self.arrived.iter().filter(|message| message.answer.is_some()).count()
     }

@@ -1,17 +1,23 @@
-//! Requests that wait for a lease of rights (`wit/leases.wit`). They have applied nothing, so they may be dropped at any time.
+//! Requests that are waiting for a counter lease (`wit/leases.wit`). They have not applied anything
+//! yet, so they can be dropped at any time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The header by which an answer says that its request is to be parked, and by which the request names its lease.
+/// In a response, this header means that the request must be parked. In the retried request, it
+/// identifies the counter lease.
 const HEADER: &str = "dayfly-lease";
-/// How long a request is parked at most: twice the time within which the component answers.
+/// Maximum time that a request stays parked: twice the component's own timeout for a lease.
 const PARKED_MAX: Duration = Duration::from_secs(10);
-/// How often parked requests are asked again if nothing happens. After a second the component takes their leases for abandoned.
+/// Retry interval for parked requests. The component considers a lease abandoned after one second
+/// without a retry.
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
-/// Whether an answer with these headers is to be kept from the client. If so, the request's headers name the lease afterwards, and the
-/// request goes to [`crate::Driver::park`].
+/// Returns whether a response with these headers must be withheld because the request is waiting
+/// for a counter lease.
+///
+/// If so, the lease header is copied into `request`, which the host then passes to
+/// [`crate::Driver::park`].
 pub fn awaits_lease(answer: &[(String, String)], request: &mut Vec<(String, String)>) -> bool {
     let Some(lease) = answer.iter().find(|(name, _)| name == HEADER) else { return false };
     forget_lease(request);
@@ -19,19 +25,20 @@ pub fn awaits_lease(answer: &[(String, String)], request: &mut Vec<(String, Stri
     true
 }
 
-/// Removes the lease from a request's headers. A client must not name one: it could be another client's.
+/// Removes the lease header from a request. Clients must not set it, since it could refer to
+/// another client's lease.
 pub fn forget_lease(request: &mut Vec<(String, String)>) {
     request.retain(|(name, _)| !name.eq_ignore_ascii_case(HEADER));
 }
 
-/// The parked requests in the order of their arrival, each with the end of its time.
+/// Parked requests in arrival order, each with its deadline.
 pub(crate) struct Parked<R> {
     requests: VecDeque<(Duration, R)>,
-    /// So many from the first on are still to be asked in this round.
+    /// Number of requests at the front of the queue still to be retried in this round.
     round: usize,
-    /// When the next round is due.
+    /// Start time of the next round of retries.
     due: Duration,
-    /// The end of the time of the request that is being asked again.
+    /// Deadline of the request currently being retried, kept in case it is parked again.
     asked_until: Option<Duration>,
 }
 
@@ -52,12 +59,13 @@ impl<R> Parked<R> {
         }
     }
 
-    /// The component was called, so each request may have its answer now.
+    /// Schedules an immediate retry, because a component call may have granted a lease.
     pub(crate) fn note_change(&mut self) {
         self.due = Duration::ZERO;
     }
 
-    /// The next request to ask again. The host parks or answers it before this is called again.
+    /// Returns the next request to retry. The host must park it again or respond to it before the
+    /// next call.
     pub(crate) fn take(&mut self, now: Duration) -> Option<R> {
         self.asked_until = None;
         if self.round == 0 && self.due <= now {
@@ -69,7 +77,7 @@ impl<R> Parked<R> {
         Some(request)
     }
 
-    /// When some are to be asked again.
+    /// Returns the time of the next retry, or `None` if no request is parked.
     pub(crate) fn next(&self) -> Option<Duration> {
         (!self.requests.is_empty()).then_some(self.due)
     }

@@ -1,41 +1,44 @@
-//! The end of an awake period: what a replica has accepted goes to the broker before it is frozen or leaves.
+//! Flushes accepted writes to the broker before a replica freezes or leaves.
 //!
-//! The component sends a frame of writes again until it is confirmed, also when it no longer is awake. So the host goes on as before
-//! for as long as writes are not with the broker and the broker takes some now and then: it reconnects, tells the component which
-//! frames failed, and ticks it.
+//! The component resends a frame of writes until it is confirmed, even after it is suspended. While
+//! unconfirmed writes remain and the broker makes progress, the host therefore keeps reconnecting,
+//! reporting failed frames and ticking the component.
 
 use std::time::Duration;
 
-/// How long someone who wants the replica awake waits for a freeze while there is a link: the broker may be about to confirm what
-/// clients wait for.
+/// How long a wake request lets a connected replica keep draining, since the broker may be about to
+/// confirm writes that clients are waiting for.
 const WANTED_WAITS: Duration = Duration::from_millis(500);
 
-/// An awake period that ends.
+/// The progress of the drain at the end of an awake period.
 #[derive(Debug)]
 pub(crate) struct Parting {
-    /// For good.
+    /// Whether the replica leaves the cluster instead of freezing.
     pub(crate) leaves: bool,
-    /// A broker that takes no writes is waited for so long.
+    /// How long to wait for a broker that confirms no writes.
     pub(crate) patience: Duration,
-    /// Frames without writes are worth so much.
+    /// How long to wait for the outcomes of frames that contain no writes.
     settle: Duration,
-    /// The component was told, over the present link if there is one.
+    /// Whether `suspend` or `leave` has been called since the last reconnection.
     pub(crate) is_told: bool,
-    /// One that leaves says farewell also if it has no writes to send, if the broker can be reached at the first attempt.
+    /// Whether to wait for one connection attempt in order to send the leave message, even if there
+    /// are no writes to flush.
     pub(crate) farewell_is_due: bool,
-    /// It had the whole database when it began to end: it serves nobody any more, and still is one that may not be given up.
+    /// Whether the replica had finished bootstrapping when the drain began. It no longer serves
+    /// peers, but still counts as holding a full copy of the data.
     pub(crate) was_complete: bool,
-    /// That was counted since something last changed.
+    /// Whether `unsent` has been refreshed in this turn.
     pub(crate) is_counted: bool,
-    /// How many writes are not with the broker; none: that was not counted yet.
+    /// Number of writes that the broker has not confirmed, or `None` before the first count.
     pub(crate) unsent: Option<usize>,
-    /// Since when the broker has taken no write.
+    /// Time at which the broker last made progress, or at which waiting began.
     pub(crate) stuck_since: Option<Duration>,
-    /// Someone wants it awake, and waits until then at most.
+    /// Deadline for the drain, set when a wake request interrupts it.
     pub(crate) wanted_at: Option<Duration>,
-    /// All was stored because some writes were not sent: whoever runs this process may lose patience before the broker is back.
+    /// Whether an early checkpoint of the unconfirmed writes was saved, in case the process is
+    /// killed before the broker recovers.
     pub(crate) is_secured: bool,
-    /// All was stored at the end.
+    /// Whether the final checkpoint was saved.
     pub(crate) is_stored: bool,
 }
 
@@ -69,7 +72,7 @@ impl Parting {
         self.wanted_at.get_or_insert(now + waits);
     }
 
-    /// When it is over, whatever is under way.
+    /// Returns the deadline at which the drain ends even if frames are still in flight.
     pub(crate) fn ends(&self) -> Option<Duration> {
         let has_writes = self.unsent.is_some_and(|unsent| unsent > 0);
         let patience = if has_writes { self.patience } else { self.patience.min(self.settle) };
@@ -77,7 +80,8 @@ impl Parting {
         Some(self.wanted_at.map_or(end, |wanted_at| end.min(wanted_at)))
     }
 
-    /// Whether it is over. Linked or not, with or without frames under way.
+    /// Returns whether the drain has finished, because everything is flushed or the deadline has
+    /// passed.
     pub(crate) fn is_over(&self, is_linked: bool, are_settled: bool, now: Duration) -> bool {
         let is_done = if is_linked { are_settled } else { !self.farewell_is_due };
         (is_done && self.unsent.is_none_or(|unsent| unsent == 0)) || self.ends().is_some_and(|end| end <= now)

@@ -1,55 +1,57 @@
-//! In what hosts differ.
+//! Settings that adapt the driver to a platform, such as how long a replica stays awake.
 
 use std::time::Duration;
 
 use crate::host::Timestamp;
 
-/// How long a replica is awake.
+/// Determines when a replica is awake and for how long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lease {
-    /// Always: the awake period is prolonged at half its length, in milliseconds (1 s to 1 h). A longer one costs fewer
-    /// announcements, and lets a replica that was killed be taken for awake as long.
+    /// Always awake. The awake period is renewed when half of it has passed. A longer period needs
+    /// fewer announcements, but peers consider a killed replica awake for longer.
     Standing {
-        /// The length of an awake period.
+        /// Length of an awake period in milliseconds, from 1 s to 1 h.
         lease_ms: u64,
     },
-    /// As on a serverless platform: frozen at first; an invocation, or a wake by its host, makes it awake for so many
-    /// milliseconds (up to 1 h), and then it is frozen again.
+    /// Emulates a serverless platform. The replica starts frozen, wakes on a request or an explicit
+    /// wake call, and freezes again when the awake period ends.
     Invoked {
-        /// The length of an awake period, from its last invocation on.
+        /// Length of an awake period in milliseconds (at most 1 h), counted from the last
+        /// invocation.
         awake_ms: u64,
-        /// Freeze it earlier, once it has had nothing left to do for so many milliseconds.
+        /// If set, the replica freezes early after being idle for this many milliseconds.
         quiet_ms: Option<u64>,
     },
-    /// As long as a platform grants, which freezes the process by itself: awake from the start, and later only by a further
-    /// grant. An invocation does not prolong it, and a frozen replica takes none.
+    /// Awake only during periods granted by a platform that freezes the process itself. The replica
+    /// starts awake. Requests do not extend a period, and are dropped while it is frozen.
     Granted {
-        /// The first awake period.
+        /// The awake period that begins at startup.
         first: Grant,
-        /// So many milliseconds before the end of a period the replica begins to freeze, so that what it sends then is
-        /// confirmed by the end: some round trips to the broker.
+        /// How many milliseconds before the end of a period the replica starts to suspend. Allow a
+        /// few broker round trips, so that its last frames are confirmed in time.
         margin_ms: u64,
     },
 }
 
-/// An awake period that a platform grants.
+/// An awake period granted by the platform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// Its end, in milliseconds since 1970, at most 1 h ahead. The replica announces it to everyone.
+    /// End of the period in milliseconds since the Unix epoch, at most 1 h ahead. The replica
+    /// announces this time to its peers.
     pub until_ms: Timestamp,
-    /// End it earlier, once the replica has had nothing left to do for so many milliseconds; none: it lasts.
+    /// If set, the period ends early after the replica has been idle for this many milliseconds.
     pub quiet_ms: Option<u64>,
 }
 
-/// An awake period ends this long before what was announced, unless its lease says otherwise: the promise is to be
-/// frozen by then.
+/// Default time by which suspension precedes the announced end of an awake period, since peers
+/// expect the replica to be frozen by then.
 const FREEZE_MARGIN: Duration = Duration::from_millis(50);
 
-/// How long a freeze that comes by itself waits for the broker.
+/// Maximum time that an automatic freeze waits for the broker.
 const SETTLE_MAX: Duration = Duration::from_secs(2);
 
 impl Lease {
-    /// The length of a period that an invocation, or time, begins; none: only the host does.
+    /// Returns the length of an awake period, or `None` if the platform grants each period.
     pub(crate) fn span(self) -> Option<Duration> {
         match self {
             Self::Standing { lease_ms } => Some(Duration::from_millis(lease_ms)),
@@ -58,7 +60,7 @@ impl Lease {
         }
     }
 
-    /// How long before the announced end of an awake period its freeze begins.
+    /// Returns how long before the announced end of an awake period the replica starts to suspend.
     pub(crate) fn freeze_margin(self) -> Duration {
         match self {
             Self::Standing { .. } | Self::Invoked { .. } => FREEZE_MARGIN,
@@ -66,32 +68,34 @@ impl Lease {
         }
     }
 
-    /// How long a freeze that comes by itself waits for the broker to take what was sent, and then to end the connection. What is
-    /// not sent by then goes out after the thaw.
+    /// Returns how long an automatic freeze waits for the broker to confirm pending frames, and
+    /// then to close the connection. Frames still unconfirmed are resent after the replica wakes.
     pub fn freeze_patience(self) -> Duration {
         match self {
             Self::Standing { .. } | Self::Invoked { .. } => SETTLE_MAX,
-            // The platform freezes the process, whatever is under way.
+            // The platform freezes the process when the margin ends, even with frames in flight.
             Self::Granted { margin_ms, .. } => SETTLE_MAX.min(Duration::from_millis(margin_ms)),
         }
     }
 }
 
-/// How a host wants its replica driven.
+/// The host-specific configuration of a driver.
 #[derive(Clone, Copy, Debug)]
 pub struct Policy {
-    /// How long it is awake.
+    /// When the replica is awake and for how long.
     pub lease: Lease,
-    /// How long an answer waits for its frame.
+    /// Maximum time that a response waits for the broker to confirm its write.
     pub confirm: Duration,
-    /// How long the end of an awake period waits for the outcomes of frames that carry no writes.
+    /// Maximum time that a suspension waits for the outcomes of frames that contain no writes.
     pub settle: Duration,
-    /// Send a write that somebody waits for without waiting for `config.burst-ms`, unless others are about to join it ([`crate::Task::SendBurst`]).
+    /// Whether to send a write batch as soon as a client waits for it and no more writes are
+    /// expected, instead of after `config.burst-ms`. See [`crate::Task::SendBurst`].
     pub prompt: bool,
-    /// How often what has changed is stored while it is awake; zero: only before a freeze and an end.
+    /// Interval between checkpoints while awake. Zero saves only before freezing or leaving.
     pub save_every: Duration,
-    /// Whether the log is read over the link, so that reading ends with it.
+    /// Whether the broker log is read over the main connection, so that a disconnect aborts the
+    /// read.
     pub log_over_link: bool,
-    /// Has no effect. It remains so that existing hosts compile.
+    /// This field has no effect. It is kept so that existing hosts compile.
     pub is_model: bool,
 }

@@ -1,18 +1,19 @@
-//! When to store what has changed.
+//! Schedules periodic checkpoint saves, with backoff after failures.
 
 use std::time::Duration;
 
-/// Between two attempts to store what could not be stored, at first and at most, unless saves are further apart anyway.
+/// Initial and maximum delay before retrying a failed save. A longer save interval takes
+/// precedence.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 
-/// The times of saves.
+/// The schedule of periodic checkpoint saves.
 #[derive(Debug)]
 pub(crate) struct Saves {
-    /// Zero: never by themselves.
+    /// Interval between saves. Zero disables periodic saves.
     every: Duration,
-    /// How long after a failure the next attempt comes.
+    /// Current retry delay, or zero if the last save succeeded.
     pause: Duration,
-    /// When the last one began, or failed.
+    /// Time at which the last save began or failed.
     last: Duration,
     is_under_way: bool,
 }
@@ -22,7 +23,7 @@ impl Saves {
         Self { every, pause: Duration::ZERO, last: now, is_under_way: false }
     }
 
-    /// When the next one begins; none while one is under way.
+    /// Returns the time of the next save, or `None` if one is in progress or saves are disabled.
     pub(crate) fn next(&self) -> Option<Duration> {
         (!self.every.is_zero() && !self.is_under_way).then_some(self.last + self.every.max(self.pause))
     }

@@ -1,62 +1,68 @@
-//! What a driver asks of its host.
+//! The tasks and actions that the driver hands to its host to perform.
 
 use crate::host::{Host, Receipt, Timestamp};
 
-/// The next thing to do. The effects of calls go to [`crate::Driver::take`].
+/// An operation for the host to run. Pass the effects of component calls to
+/// [`crate::Driver::take`].
 pub enum Task<H: Host> {
     /// Call `lifecycle.tick`.
     Tick,
-    /// Call `lifecycle.wake` with this time.
+    /// Call `lifecycle.wake` with this end time for the awake period.
     Wake(Timestamp),
     /// Call `lifecycle.suspend`.
     Suspend,
     /// Call `lifecycle.leave`.
     Leave,
-    /// Call `outbox.settle`.
+    /// Call `outbox.settle` with these publish outcomes.
     Settle(Vec<Receipt>),
-    /// Call `inbox.receive`.
+    /// Call `inbox.receive` with these messages.
     Receive(Vec<H::Body>),
-    /// Call `checkpoint.replay`; the second says whether these are the last ones.
+    /// Call `checkpoint.replay` with these broker log messages. The flag marks the last batch.
     Replay(Vec<H::Body>, bool),
-    /// Call `api.invoke`, and answer; if the answer is to wait for a frame, give it to [`crate::Driver::answer_after`]. If it
-    /// [awaits a lease](crate::awaits_lease), give the request to [`crate::Driver::park`] instead.
+    /// Call `api.invoke` and send the response. If the response must wait for a frame, pass it to
+    /// [`crate::Driver::answer_after`]. If the request [awaits a counter
+    /// lease](crate::awaits_lease), pass the request to [`crate::Driver::park`] instead.
     Invoke(H::Request),
-    /// Call `leases.reconnected`, if the component has it.
+    /// Call `leases.reconnected`, if the component exports it.
     Reconnected,
-    /// Call `log-check.doubt`, if the component has it.
+    /// Call `log-check.doubt`, if the component exports it.
     DoubtLog,
-    /// Call `bursts.send`, if the component has it.
+    /// Call `bursts.send` to send the open write batch, if the component exports it.
     SendBurst,
-    /// Ask the component how many writes are not with the broker (`unsettled` in `GET /v1/status`), and give the number to
+    /// Query the number of unconfirmed writes (`unsettled` in `GET /v1/status`) and pass it to
     /// [`crate::Driver::unsent`].
     CountUnsent,
-    /// Begin to connect: declare the inbox, and consume it and the queue `combiner`. Then comes [`crate::Driver::linked`] or
-    /// [`crate::Driver::unlinked`].
+    /// Start connecting to the broker: declare the inbox, then consume it and the `combiner` queue.
+    /// Report the result with [`crate::Driver::linked`] or [`crate::Driver::unlinked`].
     Connect,
-    /// End the connection, if there is one, and any attempt to make one. The inbox stays.
+    /// Close the broker connection or cancel the connection attempt. Keep the inbox.
     Disconnect,
-    /// The same, and delete the inbox: the replica is gone.
+    /// Close the broker connection and delete the inbox, because the replica has left.
     Retire,
-    /// Begin to read the log from its oldest message, and bring what it holds by [`crate::Driver::log`].
+    /// Start reading the broker log from its oldest message, and pass the messages to
+    /// [`crate::Driver::log`].
     ReadLog,
-    /// Hand in the stored state.
+    /// Load the checkpoint into the component.
     Load,
-    /// Begin to store what has changed. When that is done comes [`crate::Driver::saved`].
+    /// Start saving a checkpoint in the background. Report the result with
+    /// [`crate::Driver::saved`].
     Save,
-    /// Store all that has changed, and wait for it: it is the last time before a freeze or an end, or nobody else may have it.
+    /// Save a checkpoint and wait for it to finish. The replica is about to freeze or leave, or
+    /// holds writes that no peer may have.
     SaveAll,
 }
 
-/// What effects and events ask for beside that: things that take no time.
+/// An operation that the host performs immediately, without blocking.
 pub enum Action<H: Host> {
-    /// Begin or cease to consume the queue `anyone`.
+    /// Start or stop consuming the `anyone` queue.
     ServeAnyone(bool),
-    /// Publish these, in this order.
+    /// Publish these frames in order.
     Publish(Vec<H::Frame>),
-    /// Acknowledge the messages that have these tags.
+    /// Acknowledge the messages with these delivery tags.
     Acknowledge(Vec<u64>),
-    /// What was waited for has come.
+    /// Send this response: its write was confirmed, or its messages were processed.
     Answer(H::Answer),
-    /// It has not, and will not: a write is applied here, and nobody knows whether others will have it.
+    /// Report to this client that its write was applied locally but not confirmed by the broker, so
+    /// peers may never receive it.
     Unconfirmed(H::Answer),
 }

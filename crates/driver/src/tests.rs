@@ -1,4 +1,4 @@
-//! The driver in virtual time: what it asks for when something happens.
+//! Tests in virtual time that check which tasks and actions the driver produces for each event.
 
 mod leases;
 
@@ -8,7 +8,7 @@ use dayfly_amqp::Source;
 
 use crate::{Action, Driver, Effects, FrameId, Grant, Host, Lease, Now, Policy, Task, Verdict};
 
-/// A host that has numbers for frames and text for everything else.
+/// A test host that uses ids as frames and strings for all other types.
 struct Plain;
 
 impl Host for Plain {
@@ -26,20 +26,20 @@ impl Host for Plain {
     }
 }
 
-/// When the tests begin, by the wall clock.
+/// Wall-clock time at the start of each test.
 const EPOCH_MS: u64 = 1_000_000;
 
-/// A host that does at once what it is asked for, and writes it down.
+/// A test harness that runs each task and action immediately and records its name.
 struct Rig {
     driver: Driver<Plain>,
     now_ms: u64,
-    /// What the component says to each call.
+    /// The effects that the mock component returns from every call.
     effects: Effects<FrameId>,
-    /// How many writes are not with the broker.
+    /// The number of unconfirmed writes that the mock component reports.
     unsent: usize,
-    /// The frame that the next write is to wait for.
+    /// The frame that the next response must wait for.
     after: Option<FrameId>,
-    /// The requests that get no lease yet.
+    /// Requests that are parked because their counter lease is not granted yet.
     leasing: Vec<&'static str>,
 }
 
@@ -74,7 +74,7 @@ impl Rig {
         Self { driver: Driver::new(policy, now), now_ms: 0, effects, unsent: 0, after: None, leasing: Vec::new() }
     }
 
-    /// One whose life has begun, over a link.
+    /// Creates a harness whose replica is connected and started.
     fn begun(lease: Lease) -> Self {
         let mut rig = Self::new(lease);
         rig.driver.linked(0, rig.now());
@@ -88,13 +88,13 @@ impl Rig {
         Now { wall: steady + Duration::from_millis(EPOCH_MS), steady }
     }
 
-    /// So much later it has a turn.
+    /// Advances the clock by `ms` and runs the driver.
     fn later(&mut self, ms: u64) -> Vec<String> {
         self.now_ms += ms;
         self.turn()
     }
 
-    /// All that it is asked for until it is to wait.
+    /// Runs the driver until it is idle, and returns the names of its tasks and actions.
     fn turn(&mut self) -> Vec<String> {
         let mut done = Vec::new();
         while self.driver.due(self.now()).is_some_and(|due| due <= self.now().steady) || done.is_empty() {
@@ -113,7 +113,7 @@ impl Rig {
         done
     }
 
-    /// Does it, and gives its name.
+    /// Runs a task and returns its name.
     fn carry_out(&mut self, task: Task<Plain>) -> String {
         let call = match task {
             Task::Wake(until_ms) => format!("wake {until_ms}"),
@@ -152,7 +152,7 @@ impl Rig {
         call
     }
 
-    /// The component answers a call; it makes each frame once.
+    /// Passes the mock component's effects to the driver. Each frame is emitted only once.
     fn take(&mut self) {
         let effects = self.effects.clone();
         self.effects.frames.clear();
@@ -171,7 +171,7 @@ impl Rig {
         }
     }
 
-    /// Writes something that stands in this frame, which is published.
+    /// Submits a write and checks that it is published in frame `id`.
     fn write(&mut self, request: &'static str, id: FrameId) {
         self.driver.ask(request);
         (self.after, self.effects.frames) = (Some(id), vec![id]);
@@ -195,7 +195,7 @@ fn a_standing_replica_renews_its_lease_at_half() {
     assert_eq!(rig.later(1), ["wake 1015000"]);
     assert_eq!(rig.driver.wakes(), 1);
 
-    // Its host has tried to connect in vain.
+    // The replica also wakes if the host's first connection attempt failed.
     let mut rig = Rig::new(STANDING);
     rig.driver.begin(rig.now());
     assert_eq!(rig.turn(), ["connect", "wake 1010000"]);
@@ -208,7 +208,7 @@ fn a_tick_comes_when_it_was_asked_for_and_once() {
     rig.driver.look("status");
     assert_eq!(rig.turn(), ["invoke"]);
     assert!(rig.later(19).is_empty());
-    assert_eq!(rig.later(1), ["tick"], "it asks for the same time again, which is over");
+    assert_eq!(rig.later(1), ["tick"], "the component keeps requesting a tick in the past");
     assert_eq!(rig.later(1), ["tick"]);
 }
 
@@ -223,7 +223,7 @@ fn an_answer_waits_for_its_frame_and_not_for_ever() {
     rig.write("three", 3);
     rig.later(9_999);
     assert_eq!(rig.later(1), ["unconfirmed three"]);
-    // The broker speaks after all.
+    // A confirm that arrives after the timeout produces no second response.
     assert_eq!(rig.settle(3, Verdict::Confirmed), ["settle 1"]);
     assert_eq!((rig.driver.unanswered(), rig.driver.unsettled()), (0, 0));
 }
@@ -238,17 +238,18 @@ fn who_waits_has_the_next_burst_sent_and_others_gather_meanwhile() {
     rig.after = Some(1);
     assert_eq!(rig.turn(), ["invoke", "send burst"]);
     rig.effects.frames = vec![1];
-    assert_eq!(rig.turn(), ["send burst", "publish [1]"], "it had nothing to send before");
+    assert_eq!(rig.turn(), ["send burst", "publish [1]"], "the first flush produced no frame");
     rig.driver.ask("two");
     rig.after = Some(2);
-    assert_eq!(rig.turn(), ["invoke"], "the first is under way");
+    assert_eq!(rig.turn(), ["invoke"], "the first frame is still in flight");
     rig.now_ms += 8;
     assert_eq!(rig.settle(1, Verdict::Confirmed), ["answer one", "settle 1", "send burst"]);
 }
 
 #[test]
 fn the_next_frame_waits_a_moment_for_clients_that_were_just_answered() {
-    // Of so many the frame waits for so many, and then perhaps for its time. For too many it does not wait.
+    // Each case is (clients acknowledged, writes that follow, whether the batch waits for its
+    // deadline). With 100 clients, the batch does not wait at all.
     for (clients, awaited, is_late) in [(16, 16, false), (16, 8, true), (100, 1, false)] {
         let mut rig = Rig::with(Policy { prompt: true, ..POLICY });
         rig.driver.linked(0, rig.now());
@@ -262,7 +263,7 @@ fn the_next_frame_waits_a_moment_for_clients_that_were_just_answered() {
         (0..clients).for_each(|_| drop(write(&mut rig, 1)));
         rig.effects.frames = vec![1];
         assert_eq!(rig.turn(), ["send burst", "publish [1]"]);
-        // Smoothed, a confirmation takes 2 ms then.
+        // A 16 ms sample brings the smoothed confirm latency to 2 ms.
         rig.now_ms += 16;
         assert_eq!(rig.settle(1, Verdict::Confirmed).len(), clients + 1);
         for _ in 1..awaited {
@@ -287,7 +288,7 @@ fn messages_are_acknowledged_after_what_they_led_to() {
     assert_eq!(rig.turn(), ["receive 3", "publish [1]", "acknowledge [1]"]);
     rig.effects.done_with = 1;
     assert_eq!(rig.settle(1, Verdict::Confirmed), ["settle 1", "acknowledge [0]"]);
-    // What the host brought is counted, and answered for.
+    // Messages supplied by the host count towards `done_with` and get a response once processed.
     rig.driver.hand_in(vec!["body"; 300], "bringer", rig.now());
     assert_eq!(rig.turn(), ["receive 256", "receive 44"]);
     (rig.effects.done_with, rig.effects.next_tick) = (303, Some(0));
@@ -317,15 +318,15 @@ fn what_was_under_way_over_a_link_that_broke_has_failed_once_there_is_another() 
     rig.driver.unlinked(1.0, rig.now());
     assert!(rig.turn().is_empty());
     assert_eq!(rig.later(100), ["connect"]);
-    // Each attempt that fails makes the next pause longer.
+    // Each failed attempt doubles the reconnect delay.
     rig.driver.unlinked(1.0, rig.now());
     assert!(rig.later(199).is_empty());
     assert_eq!(rig.later(1), ["connect"]);
-    // A lease that is renewed meanwhile is announced when somebody can hear it.
+    // An awake period renewed while disconnected is announced again after reconnecting.
     assert_eq!(rig.later(5_000), ["wake 1015300"]);
     rig.driver.linked(0, rig.now());
     assert_eq!(rig.turn(), ["wake 1015300", "reconnected", "unconfirmed one", "settle 1"]);
-    // The broker has spoken, so it is there.
+    // Any reply from the broker resets the backoff.
     rig.driver.settled([], rig.now());
     rig.driver.unlinked(0.0, rig.now());
     assert_eq!(rig.later(50), ["connect"]);
@@ -368,7 +369,7 @@ fn what_waited_and_a_broker_that_is_away_are_not_waited_for_for_ever() {
     assert_eq!(rig.later(1), ["wake 1012000", "invoke"]);
 }
 
-/// One that has been invoked, and sends frame 1 as it is suspended.
+/// Returns a harness whose replica was woken and is now suspending. It will publish frame 1.
 fn suspended(unsent: usize) -> Rig {
     let mut rig = Rig::begun(INVOKED);
     rig.driver.wake(None, rig.now());
@@ -385,7 +386,7 @@ fn a_freeze_waits_until_the_broker_has_what_was_accepted() {
     let mut rig = suspended(1);
     assert_eq!(rig.turn(), ["suspend", "publish [1]", "count unsent", "save all"]);
     assert!(rig.driver.is_parting() && rig.driver.awake_until_ms().is_some());
-    // What comes now comes again after the freeze.
+    // A message delivered during suspension is ignored; the broker redelivers it after the freeze.
     rig.driver.delivered(Source::Inbox, 0, "body", rig.now());
     assert_eq!(rig.turn(), ["count unsent"]);
     rig.unsent = 0;
@@ -398,14 +399,14 @@ fn a_broker_that_takes_nothing_is_waited_for_as_long_as_it_was_said() {
     let mut rig = suspended(2);
     rig.turn();
     rig.later(4_999);
-    // It takes one: that is progress.
+    // Confirming one write counts as progress and restarts the timeout.
     rig.unsent = 1;
     rig.turn();
     assert!(!rig.later(4_999).contains(&"disconnect".to_owned()));
     assert_eq!(rig.later(1), ["count unsent", "save all", "disconnect"]);
     assert_eq!(rig.driver.unsent_writes(), 1);
 
-    // Frames without writes are worth less.
+    // Frames without writes use the shorter `settle` timeout.
     let mut rig = suspended(0);
     rig.turn();
     assert!(!rig.later(1_999).contains(&"disconnect".to_owned()));
@@ -420,7 +421,7 @@ fn a_freeze_without_a_link_makes_one_if_there_is_something_to_send() {
     assert_eq!(rig.later(100)[0], "connect");
     rig.driver.linked(0, rig.now());
     assert_eq!(rig.turn(), ["reconnected", "settle 1", "suspend", "count unsent"]);
-    // Someone wants it awake.
+    // A wake request limits the remaining drain to 500 ms.
     rig.driver.hurry(rig.now());
     assert!(!rig.later(499).contains(&"disconnect".to_owned()));
     assert_eq!(rig.later(1), ["count unsent", "save all", "disconnect"]);
@@ -457,7 +458,8 @@ fn who_waits_for_a_write_is_told_what_becomes_of_it() {
     rig.driver.suspend(Duration::from_secs(1), rig.now());
     rig.turn();
     assert_eq!(rig.later(1_000), ["count unsent", "save all", "unconfirmed one", "disconnect"]);
-    // It sends it again after the thaw. One that leaves does not.
+    // A frozen replica resends the write after waking. A leaving replica cannot, so it drops the
+    // response instead.
     let mut rig = Rig::begun(STANDING);
     waiting(&mut rig);
     rig.driver.leave(Duration::from_secs(1), rig.now());
@@ -473,7 +475,7 @@ fn one_that_starts_anew_gets_its_inbox_and_what_is_stored_before_it_answers() {
     rig.turn();
     rig.driver.linked(0, rig.now());
     rig.effects.started_anew = true;
-    let task = rig.driver.next(rig.now()).expect("it wakes");
+    let task = rig.driver.next(rig.now()).expect("the driver returns a wake task");
     rig.carry_out(task);
     rig.effects.started_anew = false;
     assert_eq!(rig.turn(), ["disconnect", "connect"]);
@@ -490,12 +492,12 @@ fn quiet_ends_a_period_early_unless_it_was_granted_without() {
     rig.driver.begin(rig.now());
     assert_eq!(rig.turn(), ["wake 1010000"]);
     rig.driver.grant(grant(1_000, None), rig.now());
-    assert!(rig.later(900).is_empty(), "it is held, and not cut short");
+    assert!(rig.later(900).is_empty(), "a grant without an idle timeout keeps the replica awake");
     rig.driver.ask("read");
     assert_eq!(rig.turn(), ["invoke"]);
     assert_eq!(rig.later(100)[0], "suspend");
     assert!(rig.driver.is_frozen());
-    // It is not the request's to wake it.
+    // With granted awake periods, a request does not wake a frozen replica.
     rig.driver.ask("read");
     assert_eq!(rig.driver.due(rig.now()), None);
     rig.driver.grant(grant(20_000, None), rig.now());
@@ -514,7 +516,7 @@ fn the_log_is_read_while_the_component_asks_for_it() {
     rig.driver.log(vec!["one", "two"], false);
     assert_eq!(rig.turn(), ["replay 2 false"]);
     rig.driver.log(Vec::new(), true);
-    assert_eq!(rig.turn(), ["replay 0 true", "read log"], "it asks for it again");
+    assert_eq!(rig.turn(), ["replay 0 true", "read log"], "the component still requests a replay");
     rig.effects.replay = false;
     rig.driver.log(vec!["one"], false);
     assert_eq!(rig.turn(), ["replay 1 false"]);
@@ -545,7 +547,7 @@ fn what_has_changed_is_stored_now_and_then_and_later_after_a_failure() {
     rig.driver.begin(rig.now());
     rig.turn();
     assert_eq!(rig.later(500), ["save"]);
-    assert!(rig.later(5_000).is_empty(), "one is under way");
+    assert!(rig.later(5_000).is_empty(), "a save is still in progress");
     for pause_ms in [1_000, 2_000, 4_000, 8_000, 15_000, 15_000] {
         rig.driver.saved(false, rig.now());
         assert!(rig.later(pause_ms - 1).is_empty());

@@ -1,31 +1,34 @@
-//! Notices that the process was stopped: by SIGSTOP, in a frozen container, on a laptop that slept.
+//! Detects that the process was paused, for example by SIGSTOP, a container freeze or system sleep.
 
 use std::time::Duration;
 
 use crate::host::Now;
 
-/// By how much a host may be late before its process counts as having been stopped: longer than a busy machine keeps a thread
-/// waiting, shorter than any broker's patience.
+/// A wait that returns this much too late counts as a pause of the process. The value is longer
+/// than scheduling delays on a busy machine and shorter than any broker's heartbeat timeout.
 const GAP_MIN: Duration = Duration::from_secs(2);
 
-/// When the host has to be back from what it waits for. By the wall clock: others stop with the machine.
+/// A stall detector that holds the time by which the host's current wait should return.
+///
+/// It uses the wall clock, because the monotonic clock stops while the machine sleeps.
 #[derive(Clone, Copy, Debug)]
 pub struct Watch {
     due: Duration,
 }
 
 impl Watch {
-    /// Something begins now.
+    /// Creates a detector whose deadline is `now`.
     pub fn new(now: Now) -> Self {
         Self { due: now.wall }
     }
 
-    /// Something takes so long from now on, and nothing is wrong with that.
+    /// Declares that the host may now block for up to `within` without this counting as a stall.
     pub fn expect(&mut self, within: Duration, now: Now) {
         self.due = now.wall.saturating_add(within);
     }
 
-    /// How late the host is, if that is too much. It makes sure then that its connection lives before it trusts it.
+    /// Returns how late the host is, if the delay indicates a pause. The host should then check
+    /// that its broker connection is still alive.
     pub fn gap(&self, now: Now) -> Option<Duration> {
         Some(now.wall.saturating_sub(self.due)).filter(|late| *late > GAP_MIN)
     }

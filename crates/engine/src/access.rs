@@ -1,4 +1,4 @@
-//! The keys of a cluster, and the instance that checks access tokens (`wit/access.wit`).
+//! Cluster keys and the checking of access tokens (`wit/access.wit`).
 
 use std::sync::{Mutex, PoisonError};
 
@@ -9,7 +9,8 @@ use crate::lost::Lost;
 use crate::runtime::Runtime;
 use crate::world::SystemWorld;
 
-/// Checks tokens in an instance of its own, so that a refused request neither wakes a replica nor waits for one.
+/// Checks access tokens in a dedicated component instance, so that a rejected request neither wakes
+/// a replica nor waits for one.
 #[derive(Debug)]
 pub struct Gate {
     runtime: Runtime,
@@ -17,12 +18,14 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// None if the runtime has no token keys. It takes one of the runtime's instances.
+    /// Creates a gate, or returns `None` if the runtime has no token keys. The gate counts towards
+    /// the runtime's instance limit.
     pub fn of(runtime: &Runtime) -> Option<Self> {
         runtime.keys().token_keys.is_some().then(|| Self { runtime: runtime.clone(), instance: Mutex::default() })
     }
 
-    /// `access.check`. After an error the request must not go on; the next one gets a fresh instance.
+    /// Calls `access.check`. On an error the request must be rejected, and the next check uses a
+    /// fresh instance.
     pub fn check(&self, request: &Request) -> Result<Result<Pass, Response>, Lost> {
         let mut slot = self.instance.lock().unwrap_or_else(PoisonError::into_inner);
         let instance = match &mut *slot {

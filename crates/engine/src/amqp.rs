@@ -1,16 +1,18 @@
-//! The broker over AMQP 0-9-1: RabbitMQ from 3.10 on.
+//! The AMQP 0-9-1 implementation of the broker, for RabbitMQ 3.10 and later.
 //!
-//! What stands there, and how routes lead to it, is told by the crate `dayfly-amqp`, which hosts without this engine
-//! share. It is declared whenever a link is made.
+//! The `dayfly-amqp` crate defines the exchanges, queues and routing, and is shared with hosts that
+//! do not use this engine. The topology is declared when a replica attaches.
 //!
-//! **Links publish over one connection and consume over another**, and up to [`LINKS_MAX`] of them share both. A broker that
-//! is short of memory or disk reads nothing more over a connection that publishes. Acknowledgements have to reach it all
-//! the same: they are what gives it room again.
+//! Each link (a replica's attachment to the broker) publishes on one connection and consumes on
+//! another, and up to [`LINKS_MAX`] links share both. During a memory or disk alarm, RabbitMQ stops
+//! reading from connections that publish. Acknowledgements must still get through, because they
+//! free the space that clears the alarm.
 //!
-//! Nothing here reconnects by itself: a link that breaks says so once, and its replica attaches again.
+//! This module never reconnects by itself. A broken link reports the failure once, and its replica
+//! attaches again.
 //!
-//! **Of two links to one inbox the later has it**, as [`dayfly_amqp::Birth`] tells. An earlier one that is frozen hears
-//! of it if it ever reads on.
+//! If two links consume the same inbox, the newer one takes over, as ordered by
+//! [`dayfly_amqp::Birth`]. If the older link is frozen, it finds out when it resumes reading.
 
 mod config;
 mod doctor;
@@ -41,20 +43,20 @@ use endpoint::Endpoint;
 use pool::{Pool, Seat};
 use refusal::Refused;
 
-/// How many links share a connection at most. The broker may permit fewer channels.
+/// Maximum number of links that share a connection. The broker's channel limit may lower it.
 pub const LINKS_MAX: usize = 100;
 
-/// A cluster's broker over AMQP. It connects when the first link is made.
+/// An AMQP broker client for one cluster. It connects when the first replica attaches.
 pub struct AmqpBroker {
     shared: Arc<Shared>,
 }
 
-/// What links and log readers need of their broker.
+/// Configuration and connection pools shared by all links and log readers.
 struct Shared {
     config: AmqpConfig,
     names: Names,
     endpoint: Arc<Endpoint>,
-    /// Nothing is ever published over these, so the broker reads on over them whatever happens.
+    /// Connections that never publish, so the broker keeps reading from them during an alarm.
     consuming: Pool,
     publishing: Pool,
 }
@@ -66,10 +68,10 @@ impl fmt::Debug for AmqpBroker {
 }
 
 impl AmqpBroker {
-    /// A broker as configured. It does no I/O, but for reading the file of certificates.
+    /// Creates a broker client without connecting. The only I/O is reading the CA file.
     ///
     /// # Errors
-    /// [`BrokerError::Refused`] names what is wrong with the configuration.
+    /// Returns [`BrokerError::Refused`] if the configuration is invalid.
     pub fn new(config: AmqpConfig) -> Result<Self, BrokerError> {
         let endpoint = Arc::new(Endpoint::new(&config)?);
         let names = endpoint.names().clone();
@@ -90,11 +92,12 @@ impl Broker for AmqpBroker {
 
     fn servers(&self) -> BoxFuture<'_, Option<usize>> {
         Box::pin(async move {
-            // Why the broker cannot be asked is told to the link that comes next.
+            // Ignore connection errors here. The `attach` call that follows reports them.
             let seat = self.shared.consuming.take().await.ok()?;
             let count = async {
                 let channel = seat.channel().await?;
-                // Where it is absent there is no cluster yet, and the channel is closed.
+                // If the queue is missing, the cluster does not exist yet. The broker then closes
+                // the channel.
                 let found = topology::look_at(&channel, &self.shared.names.anyone).await;
                 Ok(found.map_or(0, |found| found.consumers as usize))
             };
@@ -129,7 +132,8 @@ impl Broker for AmqpBroker {
             if shared.config.log_bytes == 0 {
                 return Err(BrokerError::Refused("this cluster has no broker log".to_owned()));
             }
-            // A reader publishes its mark first.
+            // A log reader starts by publishing its end marker, which is impossible during an
+            // alarm.
             if let Some(reason) = shared.publishing.blocked().await {
                 return Err(Refusal::blocked(&reason).into());
             }
@@ -140,7 +144,7 @@ impl Broker for AmqpBroker {
     }
 }
 
-/// A channel to publish over, which confirms, and its place on a connection.
+/// A publishing channel with confirms enabled, and the handle of its pooled connection.
 struct Publisher {
     seat: Seat,
     channel: Channel,
@@ -159,13 +163,14 @@ impl Shared {
             tokio::select! {
                 biased;
                 channel = open => return Ok(Publisher { channel: channel?, seat }),
-                // Another link has published over it just now.
+                // Another link has just published on this connection and got it blocked. Try
+                // another.
                 _ = seat.until_blocked() => {}
             }
         }
     }
 
-    /// Does something over a connection. One that does not answer in time is taken for dead.
+    /// Runs a broker operation with a timeout, and marks the connection as dead if it expires.
     async fn in_time<T>(
         &self,
         seat: &Seat,

@@ -1,11 +1,11 @@
-//! Stored state in an object store that all replicas share, without locks.
+//! Checkpoints in an object store that all replicas share without locks.
 //!
-//! A save is one object, so it is atomic. [`dayfly_host::storage::compaction`] decides when objects
-//! are replaced. Together they always contain every state that a replica has saved.
+//! Each save is one object, so it is atomic. [`dayfly_host::storage::compaction`] decides when
+//! objects are replaced. Together, the objects always contain every state that a replica has saved.
 //!
-//! Replicas append their changes, as deltas where those are much smaller than the changed parts.
-//! Now and then one merges: it joins the objects of the others into its state, stores one object
-//! that contains them, and deletes them.
+//! Replicas append their changes, as deltas if those are much smaller than the changed parts.
+//! Occasionally a replica compacts the store: it joins the other replicas' objects into its state,
+//! uploads one object that covers them, and deletes them.
 
 mod catalog;
 mod chain;
@@ -27,36 +27,40 @@ use crate::broker::BoxFuture;
 use crate::checkpoint::VaultError;
 use crate::world::system_now_ms;
 
-/// How many requests are under way at a time, and for how many bytes, unless one object alone is longer.
+/// Limits on concurrent requests and on their total bytes. A single larger object is fetched alone.
 const AT_ONCE: usize = 8;
 const AT_ONCE_BYTES: usize = 8 << 20;
-/// How often a load lists the objects before it gives up, because others keep replacing them.
+/// Maximum number of listings before a load fails because other replicas keep replacing objects.
 const LISTINGS_MAX: usize = 50;
 
-/// The objects of one cluster. A listing has every object that is there from its beginning to its end. Each call ends within a bounded
-/// time, and its error names the place, as `Display` does.
+/// An object store that holds the checkpoints of one cluster.
+///
+/// A listing must include every object that exists for its whole duration. Every call must finish
+/// in bounded time, and its error must name the store's location, as `Display` does.
 pub trait Objects: fmt::Display + Send + Sync {
-    /// All keys, with the lengths of their objects.
+    /// Lists all keys with the sizes of their objects in bytes.
     fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, VaultError>>;
-    /// An object that was listed with this length; none if it is gone.
+    /// Downloads an object whose listed size is `bytes`. Returns `None` if it no longer exists.
     fn get(&self, key: String, bytes: usize) -> BoxFuture<'_, Result<Option<Bytes>, VaultError>>;
-    /// Stores an object, whole or not at all. After an error it may be there, or still come.
+    /// Uploads an object atomically. After an error, the object may exist or may still appear
+    /// later.
     fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), VaultError>>;
-    /// Deletes an object, if it is there.
+    /// Deletes an object. Succeeds if the object does not exist.
     fn delete(&self, key: String) -> BoxFuture<'_, Result<(), VaultError>>;
-    /// The transient failure of the latest attempt, for an implementation that retries. A caller
-    /// whose deadline passes during the retries reports this as the cause.
+    /// Returns the transient error of the latest attempt, for an implementation that retries. A
+    /// caller whose deadline passes during the retries reports it as the cause.
     fn outage(&self) -> Option<VaultError> {
         None
     }
 }
 
-/// Tries each kind of request that a replica makes.
+/// Checks access to the store by listing, writing, reading and deleting a test object.
 ///
 /// # Errors
-/// One of them fails.
+/// Returns the error of the first request that fails.
 pub async fn probe(objects: &dyn Objects) -> Result<(), VaultError> {
-    // A claim that is over: if it is left, a replica deletes it.
+    // Use an expired compaction claim as the test object, so that replicas delete it if it is left
+    // behind.
     let key = object::claim(0);
     objects.list().await?;
     objects.put(key.clone(), Bytes::new()).await?;
@@ -64,17 +68,19 @@ pub async fn probe(objects: &dyn Objects) -> Result<(), VaultError> {
     objects.delete(key).await
 }
 
-/// The replica whose state is stored. Every call fails once it has dropped that state.
+/// Access to the state of the replica that is being checkpointed. Every call fails once the replica
+/// has discarded that state.
 pub(crate) trait Holder {
-    /// Joins parts. Gives the reason if one was refused.
+    /// Joins checkpoint parts into the state. Returns the reason if the replica rejected one.
     async fn join(&self, parts: Vec<Part>) -> Result<Option<String>, VaultError>;
-    /// Those of these writers that are forgotten.
+    /// Returns the subset of `writers` that folding has retired.
     async fn retired(&self, writers: Vec<String>) -> Result<Vec<String>, VaultError>;
-    /// All parts, and the keys of those that have changed since the last save that succeeded.
+    /// Returns all parts of the state, and the keys of those changed since the last successful
+    /// save.
     async fn snapshot(&self) -> Result<(Vec<Part>, Vec<String>), VaultError>;
 }
 
-/// The store as one incarnation of a replica knows it.
+/// One replica incarnation's view of the checkpoints in an object store.
 pub(crate) struct Archive {
     objects: Arc<dyn Objects>,
     catalog: Mutex<Catalog>,
@@ -86,9 +92,11 @@ impl Archive {
         Self { objects, catalog: Mutex::default(), chain: Mutex::default() }
     }
 
-    /// Hands in all that was stored before this call, also while others append and merge.
+    /// Loads everything stored before this call, even while other replicas append and compact.
     pub(crate) async fn load(&self, holder: &impl Holder) -> Result<(), VaultError> {
-        // A listing is no snapshot: during a merge it can miss both the old objects and the new one. The next listing has the new one.
+        // A listing is not a snapshot: during a compaction it can miss both the old objects and
+        // their replacement. The next listing includes the replacement, so two complete passes are
+        // needed.
         let mut was_whole = false;
         for _ in 0..LISTINGS_MAX {
             let listing = self.list().await?;
@@ -115,20 +123,22 @@ impl Archive {
         self.put(name, parts).await
     }
 
-    /// How many bytes of changes were appended since the last [`Self::tidy`].
+    /// Returns the number of bytes of changes appended since the last [`Self::tidy`].
     pub(crate) fn added_bytes(&self) -> usize {
         self.catalog().added_bytes
     }
 
-    /// Deletes the objects that this replica knows to be superseded. It needs no listing.
+    /// Deletes the objects that this replica knows to be superseded, without listing the store.
     pub(crate) async fn prune(&self) -> Result<(), VaultError> {
         let superseded = self.catalog().take_superseded();
         self.delete(superseded).await
     }
 
-    /// Deletes what is superseded, and merges if that is due and nobody else does. Whether nothing is left to do.
+    /// Deletes superseded objects, and compacts if that is due and no other replica has claimed it.
+    /// Returns `true` if no cleanup remains.
     pub(crate) async fn tidy(&self, holder: &impl Holder) -> Result<bool, VaultError> {
-        // A merge may have replaced the chain, which must not bring its outdated content back.
+        // Start a new chain. A compaction may have replaced the old one, and extending it would
+        // bring back outdated data.
         *self.chain() = Chain::default();
         self.catalog().added_bytes = 0;
         let listing = self.list().await?;
@@ -138,7 +148,8 @@ impl Archive {
             return Ok(is_all);
         }
         if listing.claims.is_empty() {
-            // Only saves work: if two merge at once, both results are right, and are merged later.
+            // The claim only avoids duplicate work. Concurrent compactions are both correct, and
+            // their outputs are merged later.
             let claim = object::claim(system_now_ms());
             self.objects.put(claim.clone(), Bytes::new()).await?;
             let merged = self.merge(&claim, holder).await;
@@ -147,12 +158,12 @@ impl Archive {
         Ok(false)
     }
 
-    /// Has the next merge replace everything, as after a change of the cluster key.
+    /// Makes the next compaction rewrite every object, for example after a cluster key rotation.
     pub(crate) fn replace_all(&self) {
         self.catalog().replaces_all = true;
     }
 
-    /// What is wrong with each object that could not be taken in.
+    /// Returns an error for each object that could not be loaded.
     pub(crate) fn unread(&self) -> Vec<VaultError> {
         self.catalog().unread.values().map(VaultError::left).collect()
     }
@@ -167,7 +178,8 @@ impl Archive {
         if let Some(objects) = concatenate {
             return self.concatenate(&listing, objects).await;
         }
-        // Chosen before the snapshot, which therefore contains them.
+        // Choose the objects to delete before taking the snapshot, so that the snapshot covers
+        // them.
         let replaced = self.catalog().replaced(&listing, &rewrite);
         let (parts, unsaved) = holder.snapshot().await?;
         self.catalog().note_state(&parts);
@@ -180,13 +192,14 @@ impl Archive {
         Ok(())
     }
 
-    /// Replaces objects by one with all their parts, without rewriting the state of their writers.
+    /// Replaces several objects with one that holds all their parts unchanged.
     async fn concatenate(&self, listing: &Listing, objects: Vec<(Name, usize)>) -> Result<(), VaultError> {
         let mut parts = Vec::new();
         for batch in objects.chunks(AT_ONCE) {
             let bodies = batch.iter().map(|(name, bytes)| self.objects.get(name.to_string(), *bytes));
             for body in try_join_all(bodies).await? {
-                // It was superseded or merged meanwhile, so the next listing decides.
+                // The object is gone or unreadable. Give up, and decide again after the next
+                // listing.
                 let Some(found) = body.and_then(object::decode) else { return Ok(()) };
                 parts.extend(found);
             }
@@ -195,7 +208,7 @@ impl Archive {
         self.delete(listing.keys_of(&objects.iter().map(|(name, _)| name.chain).collect())).await
     }
 
-    /// Stores parts that the replica's state contains.
+    /// Uploads parts as one object, and records that the replica's state covers it.
     async fn put(&self, name: Name, parts: Vec<Part>) -> Result<(), VaultError> {
         let writers = writers_of(&parts);
         self.objects.put(name.to_string(), object::encode(parts)).await?;
@@ -209,7 +222,8 @@ impl Archive {
         Ok(self.catalog().due(listing, &retired.into_iter().collect()))
     }
 
-    /// Hands in the objects that were not read yet. Whether all were still there.
+    /// Downloads and joins the listed objects that were not read before. Returns whether all of
+    /// them still existed.
     async fn read(&self, listing: &Listing, holder: &impl Holder) -> Result<bool, VaultError> {
         let mut unknown = self.catalog().unknown(listing).into_iter().peekable();
         let mut is_whole = true;
@@ -264,7 +278,7 @@ impl Archive {
     }
 
     fn catalog(&self) -> MutexGuard<'_, Catalog> {
-        // An object that it fails to name is only read again.
+        // Ignoring poisoning is safe: an object missing from the catalog is simply read again.
         self.catalog.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

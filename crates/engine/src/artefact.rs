@@ -1,38 +1,39 @@
-//! A component that was compiled ahead of time, together with the hash of what it was compiled from: two files of one
-//! folder. The machine code stands alone in its file, as wasmtime wants it, so that it is mapped and not read.
+//! A precompiled component, stored as two files in one directory: the machine code, and the hash of
+//! the source component. The code is in a separate file so that wasmtime can memory-map it.
 
 use std::io;
 use std::path::Path;
 
 use sha2::{Digest, Sha256};
 
-/// The file with the machine code.
+/// Name of the file that holds the machine code.
 pub const CODE_FILE: &str = "replica.cwasm";
-/// The file with the hash: 64 hex digits and the end of the line.
+/// Name of the file that holds the component hash, as 64 hex digits and a newline.
 pub const HASH_FILE: &str = "replica.sha256";
 
 const HASH_HEX_LEN: usize = 64;
 
-/// The SHA-256 of some bytes as 64 hex digits.
+/// Returns the SHA-256 of `bytes` as 64 hex digits.
 pub fn hash_hex(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes))
 }
 
-/// Machine code of a component. [`crate::Runtime::precompile`] makes it, [`crate::Runtime::map`] runs it.
+/// A component compiled to machine code by [`crate::Runtime::precompile`], to be loaded with
+/// [`crate::Runtime::map`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Artefact {
     /// The SHA-256 of the component's bytes as 64 hex digits.
     pub component_hash: String,
-    /// What the compiler made of them.
+    /// The compiled machine code.
     pub code: Vec<u8>,
 }
 
 impl Artefact {
-    /// Writes both files into this folder, which must be there. Each is renamed into its place: a process that has the
-    /// former code mapped keeps it, and nobody reads half a file.
+    /// Writes both files into an existing directory. Each file is replaced by an atomic rename, so
+    /// readers never see a partial file and processes that mapped the old code are unaffected.
     ///
     /// # Errors
-    /// As the file system says; what was written of the two by then is whole.
+    /// Returns any I/O error. A file that was already replaced is complete.
     pub fn write(&self, folder: &Path) -> io::Result<()> {
         let hash = format!("{}\n", self.component_hash);
         for (name, bytes) in [(CODE_FILE, self.code.as_slice()), (HASH_FILE, hash.as_bytes())] {
@@ -43,10 +44,10 @@ impl Artefact {
         Ok(())
     }
 
-    /// The hash that stands in this folder.
+    /// Reads the component hash from a directory that holds a precompiled component.
     ///
     /// # Errors
-    /// The file cannot be read, or holds something else.
+    /// Fails if the hash file cannot be read or is malformed.
     pub fn hash_in(folder: &Path) -> io::Result<String> {
         let text = std::fs::read_to_string(folder.join(HASH_FILE))?;
         let hash = text.trim_end();

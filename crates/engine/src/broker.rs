@@ -1,10 +1,10 @@
-//! What a replica's host needs of a message broker. The in-process [`crate::Bus`] is one; RabbitMQ over AMQP is
-//! another.
+//! The interface between a host and a message broker, implemented by the in-process [`crate::Bus`]
+//! and by the AMQP client for RabbitMQ.
 //!
-//! A broker serves one cluster. It has an inbox for each replica, bound to the fan-out `everyone`; a queue `anyone`
-//! with competing consumers; and a queue `combiner` of which one consumer at a time is active. Inboxes outlive their
-//! replicas' connections, so that a frozen replica finds on waking what was sent meanwhile, and vanish when nobody used
-//! them for the retention.
+//! A broker serves one cluster. It has an inbox per replica, bound to the `everyone` fan-out
+//! exchange; an `anyone` queue with competing consumers; and a `combiner` queue with a single
+//! active consumer. Inboxes outlive connections, so a frozen replica receives the messages that it
+//! missed when it wakes. An inbox is deleted once it has been unused for the retention period.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -17,135 +17,144 @@ use crate::contract::{Frame, Receipt};
 pub use dayfly_amqp::Source;
 pub use dayfly_driver::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX};
 
-/// A future that a trait object can return.
+/// A boxed future, for async methods of trait objects.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// A broker of one cluster. Shared by all replicas of a process.
+/// The message broker of one cluster, shared by all replicas in a process.
 pub trait Broker: Send + Sync {
-    /// Connects a replica: declares its inbox, or finds the one that it left, and begins to consume it and the queue
-    /// `combiner`. Of two links to one inbox the later one has it; the earlier one ends with
+    /// Connects a replica: declares or reuses its inbox, and starts consuming the inbox and the
+    /// `combiner` queue. If another link is consuming that inbox, the older link fails with
     /// [`BrokerError::TakenOver`].
     fn attach(&self, attachment: Attachment) -> BoxFuture<'_, Result<Box<dyn Link>, BrokerError>>;
 
-    /// How many replicas that have the whole database take questions to `anyone` now; none if it does not tell.
+    /// Returns the number of complete replicas consuming the `anyone` queue, or `None` if unknown.
     fn servers(&self) -> BoxFuture<'_, Option<usize>> {
         Box::pin(std::future::ready(None))
     }
 
-    /// Whether the cluster is to have a log, and that or the inbox of this name is absent. To be asked before [`Broker::attach`], which
-    /// makes both. The inbox counts because another replica may have made a new log already.
+    /// Returns whether a broker log is configured but the log or the named inbox is missing.
+    ///
+    /// Call this before [`Broker::attach`], which creates both. The inbox is checked because
+    /// another replica may already have recreated the log.
     fn may_have_lost_log<'a>(&'a self, _inbox: Option<&'a str>) -> BoxFuture<'a, Result<bool, BrokerError>> {
         Box::pin(std::future::ready(Ok(false)))
     }
 
-    /// Opens the log at its beginning. A cluster that keeps none is [`BrokerError::Refused`]. It needs no link, and
-    /// any number of readers may be open.
+    /// Opens the broker log at its oldest message, or returns [`BrokerError::Refused`] if the
+    /// cluster has no log. No link is needed, and any number of readers may be open.
     fn read_log(&self) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>>;
 }
 
-/// Reads the log of a cluster once, from the oldest message that is kept to the newest that was there when it was
-/// opened. Dropping it at any time is fine.
+/// Reads the broker log once, from the oldest retained message to the newest one at the time it was
+/// opened. The reader may be dropped at any time.
 pub trait LogReader: Send {
-    /// The next messages, oldest first, in batches of at most [`BATCH_MESSAGES_MAX`] and, unless it is one message,
-    /// [`BATCH_BYTES_MAX`]; none at the end, and ever after. After an error it is of no use: open the log anew.
+    /// Returns the next batch of messages, oldest first, or `None` from the end of the log onwards.
+    ///
+    /// A batch has at most [`BATCH_MESSAGES_MAX`] messages and, unless it is a single message, at
+    /// most [`BATCH_BYTES_MAX`] bytes. After an error, the log must be opened again.
     fn next(&mut self) -> BoxFuture<'_, Result<Option<Vec<Bytes>>, BrokerError>>;
 
-    /// How many messages were dropped before the first one that was read, as far as the broker tells.
+    /// Returns how many messages the broker had trimmed before the first one read, or 0 if unknown.
     fn dropped(&self) -> u64 {
         0
     }
 }
 
-/// Who connects.
+/// The parameters with which a replica connects to the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attachment {
-    /// The replica's name, and so its inbox's.
+    /// The replica's name, which also identifies its inbox.
     pub name: String,
-    /// After how many milliseconds without a link the inbox vanishes: `config.retention-ms`.
+    /// Milliseconds without a connection after which the inbox is deleted (`config.retention-ms`).
     pub retention_ms: u64,
 }
 
-/// A replica's connection. Dropping it, at any time and however abruptly, gives back what was delivered and not
-/// acknowledged, to be delivered again, and leaves the inbox.
+/// A replica's connection to the broker. Dropping it at any time requeues its unacknowledged
+/// messages and keeps the inbox.
 pub trait Link: Send {
-    /// Hands frames to the broker, in order and after those of earlier calls. Does not wait: each frame's outcome comes
-    /// as [`LinkEvent::Settled`]. How many frames are in flight is bounded by the replica, which refuses writes beyond.
+    /// Publishes frames in order without waiting. Each outcome arrives later as
+    /// [`LinkEvent::Settled`]. The replica bounds the number of frames in flight by rejecting
+    /// writes.
     fn publish(&mut self, frames: Vec<Frame>);
 
-    /// Begins or ends to consume the queue `anyone`. At first it is not consumed.
+    /// Starts or stops consuming the `anyone` queue, which is initially not consumed.
     fn serve_anyone(&mut self, serve: bool);
 
-    /// Waits for what comes next. It may be cancelled: nothing is lost. After [`LinkEvent::Broken`] it waits forever.
+    /// Waits for the next event. This method is cancel safe. After [`LinkEvent::Broken`] it never
+    /// completes.
     fn next(&mut self) -> BoxFuture<'_, LinkEvent>;
 
-    /// What [`Link::next`] would return at once; `None` if it would wait.
+    /// Returns the next event if one is ready, as a non-blocking [`Link::next`].
     fn try_next(&mut self) -> Option<LinkEvent>;
 
-    /// How many messages waited in the inbox when the link was made, as far as the broker tells: a replica that wakes
-    /// takes in so many before it answers.
+    /// Returns the number of messages that the broker reported in the inbox on connecting. A waking
+    /// replica processes that many before it serves requests.
     fn backlog(&self) -> usize;
 
-    /// Asks the broker for a sign of life and waits for it, [`PROBE_MAX`] at most. If none comes, or the link is dead
-    /// already, [`LinkEvent::Broken`] is what comes next. To be called whenever time has passed unnoticed, as it does for a
-    /// process that was stopped: the connection may have died meanwhile, and a dead one looks like a silent one. It may
-    /// be cancelled. By default there is nothing to ask.
+    /// Checks that the broker responds within [`PROBE_MAX`]. If it does not, the next event is
+    /// [`LinkEvent::Broken`].
+    ///
+    /// Call this after the process was paused, since the connection may have died without any
+    /// error. This method is cancel safe. The default implementation does nothing.
     fn probe(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
 
-    /// Why the broker has asked not to be published to, if it does now: it is short of memory or of disk, say. What is
-    /// published meanwhile waits, and is settled when the broker takes messages again.
+    /// Returns the reason if the broker is currently blocking publishers, for example because of a
+    /// memory or disk alarm. Frames published meanwhile are settled once the block is lifted.
     fn blocked(&self) -> Option<String> {
         None
     }
 
-    /// Lets the broker forget what was delivered under these tags. Unknown tags are ignored.
+    /// Acknowledges the deliveries with these tags. Unknown tags are ignored.
     fn acknowledge(&mut self, tags: &[u64]);
 
-    /// Ends the connection in good order: as a drop, after what was handed over has been sent.
+    /// Closes the connection gracefully, after sending the frames already published.
     fn detach(self: Box<Self>) -> BoxFuture<'static, ()>;
 
-    /// As [`Link::detach`], and deletes the inbox: the replica leaves for good.
+    /// Like [`Link::detach`], but also deletes the inbox, because the replica is leaving the
+    /// cluster.
     fn retire(self: Box<Self>) -> BoxFuture<'static, ()>;
 }
 
-/// What comes over a link.
+/// An event on a replica's broker connection.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LinkEvent {
-    /// Outcomes of frames that were published over this link, each once.
+    /// Outcomes of frames published on this connection. Each is reported once.
     Settled(Vec<Receipt>),
-    /// Messages, at most [`BATCH_MESSAGES_MAX`]; in bytes at most [`BATCH_BYTES_MAX`], unless it is one message.
+    /// A batch of at most [`BATCH_MESSAGES_MAX`] messages and, unless it is a single message, at
+    /// most [`BATCH_BYTES_MAX`] bytes.
     Delivered(Vec<Delivery>),
-    /// The link is dead. What was published and is not settled may or may not have arrived.
+    /// The connection has failed. Unsettled frames may or may not have reached the broker.
     Broken(BrokerError),
 }
 
-/// How long [`Link::probe`] waits for the broker.
+/// Timeout of [`Link::probe`].
 pub const PROBE_MAX: Duration = Duration::from_secs(2);
 
-/// A message.
+/// A message delivered by the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
-    /// Names this delivery on this link, to be acknowledged.
+    /// The delivery tag used to acknowledge the message, unique within the connection.
     pub tag: u64,
-    /// Which queue it came from.
+    /// The queue that the message came from.
     pub source: Source,
-    /// The frame's body.
+    /// The encoded frame.
     pub body: Bytes,
-    /// It may have been delivered before.
+    /// Whether the message may have been delivered before.
     pub redelivered: bool,
 }
 
-/// Why there is no link.
+/// The reason why a broker connection failed or could not be established.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BrokerError {
-    /// The connection broke or could not be made. Attach again after a while.
+    /// The connection broke or could not be established. Retry after a delay.
     #[error("the broker cannot be reached: {0}")]
     Unreachable(String),
-    /// The broker refused. Attaching again would not help until its configuration is mended.
+    /// The broker rejected the request. Retrying will not help until the configuration is fixed.
     #[error("the broker rejected the request: {0}")]
     Refused(String),
-    /// Another link took the inbox: two replicas have one name. The earlier one has to end.
+    /// Another replica with the same name took over the inbox, so this replica must stop.
     #[error("another replica with the same name took over the inbox")]
     TakenOver,
 }

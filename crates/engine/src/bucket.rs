@@ -1,5 +1,5 @@
-//! The way to an object store: S3 and what speaks like it, Google's and Azure's. What is stored there is decided by
-//! `crate::archive`.
+//! A client for S3-compatible stores, Google Cloud Storage and Azure Blob Storage, with retries.
+//! `crate::archive` defines the objects that they hold.
 
 mod provider;
 mod transient;
@@ -25,11 +25,11 @@ use self::transport::{ExpectedBytes, ListingTimeout};
 /// How long a request is retried after transient failures. This is the longest time that a caller
 /// waits for the store, at shutdown. Callers with less time apply their own deadline.
 const RETRY_TIME: Duration = LEAVE_PATIENCE;
-/// The pause between attempts doubles from the first value to the second. The cap is low, so that a
-/// store that recovers shortly before a caller's deadline is still tried.
+/// Initial and maximum delay between attempts, in milliseconds. The maximum is low, so that a store
+/// that recovers shortly before a caller's deadline is still tried.
 const BACKOFF_MS: (u64, u64) = (50, 500);
 
-/// The objects of a cluster in a bucket.
+/// A cluster's checkpoint objects under one prefix of a cloud storage bucket.
 #[derive(Debug)]
 pub struct Bucket {
     store: Box<dyn ObjectStore>,
@@ -41,15 +41,17 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// Whether a setting names a bucket, and no folder.
+    /// Returns whether a setting is a bucket URL, as opposed to a directory path.
     pub fn is_url(text: &str) -> bool {
         text.contains("://")
     }
 
-    /// The objects below `SCHEME://BUCKET/PREFIX/CLUSTER`, with the credentials, region and endpoint of the environment. Sends nothing.
+    /// Opens `SCHEME://BUCKET/PREFIX/CLUSTER` with the credentials, region and endpoint from the
+    /// environment. No request is sent.
     ///
     /// # Errors
-    /// The URL is none of a bucket, or there are no credentials. The text continues the name of the setting.
+    /// Fails if the URL is malformed or credentials are missing. The message is worded to follow
+    /// the name of the setting.
     pub fn open(url: &str, cluster: &str) -> Result<Self, String> {
         let malformed = || provider::FORMS.to_owned();
         let (scheme, rest) = url.split_once("://").ok_or_else(malformed)?;
@@ -76,9 +78,9 @@ impl Bucket {
         self.folder.clone().join(key)
     }
 
-    /// Makes a request, and retries transient failures for [`RETRY_TIME`]. Every request is safe to
-    /// repeat, because a key is only ever written with the same bytes. `what` continues the
-    /// bucket's URL in an error message.
+    /// Runs a request, retrying transient failures for [`RETRY_TIME`]. Every request is idempotent,
+    /// because a key is only ever written with the same bytes. `action` follows the bucket's URL in
+    /// error messages.
     async fn retry<T, F>(&self, what: &str, request: impl Fn() -> F) -> Result<T, VaultError>
     where
         F: Future<Output = Result<T, Error>>,
@@ -105,8 +107,8 @@ impl Bucket {
         }
     }
 
-    /// Lists the objects. After a timeout it tries again with a longer one, as long as the store
-    /// responds to another request: then the listing is slow, and the store is not down.
+    /// Lists the objects. After a timeout, retries with a longer one if the store responds to
+    /// another request, which shows that the listing is slow and the store is not down.
     async fn list_once(&self) -> Result<ListResult, Error> {
         loop {
             let (began, timeout) = (Instant::now(), self.listing_timeout.get());
@@ -133,7 +135,8 @@ impl Bucket {
 
     /// Returns the message for a failed attempt, and whether the failure is transient.
     fn describe(&self, what: &str, error: &Error) -> (VaultError, bool) {
-        // The outer errors add the key and the time taken, which would make news of each failure.
+        // Use only the root cause. The outer errors add the key and elapsed time, which would make
+        // each repeated failure look like a new one.
         let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last().unwrap_or(error);
         (VaultError(format!("{self} {what}: {}", explained(&cause.to_string()))), cause.is::<Transient>())
     }
@@ -143,7 +146,8 @@ impl Bucket {
     }
 }
 
-/// What the store has answered, in one line. The rest of an error's XML repeats the request, with its session token.
+/// Summarizes the store's error response in one line. The rest of the XML is omitted because it
+/// echoes the request, including its session token.
 fn explained(cause: &str) -> String {
     let element = |name: &str| cause.split_once(&format!("<{name}>"))?.1.split(['<', '\n']).next();
     let Some(code) = element("Code") else {

@@ -1,7 +1,8 @@
-//! The in-process broker: `memory_broker` behind a lock, with links that wait and faults on demand. It is the default.
+//! The default, in-process broker: `memory_broker` behind a mutex, with async connections and
+//! optional fault injection.
 //!
-//! Everything happens at once and under one lock; what a link has to hear is put where [`Link::next`] finds it. With a
-//! virtual clock and a seed for the faults, what it does follows from the calls made.
+//! Every operation completes synchronously under one lock and queues its events for [`Link::next`].
+//! With a virtual clock and a fixed fault seed, the bus is deterministic.
 
 mod state;
 
@@ -22,58 +23,59 @@ use crate::world::VirtualClock;
 pub use dayfly_host::memory_broker::Bounds as BusConfig;
 use state::{Clock, LinkId, Queues, State};
 
-/// What goes wrong on a bus, by chance. Probabilities, each from 0 to 1; all are 0 by default.
+/// Fault injection settings for the in-process broker. Probabilities range from 0 to 1 and default
+/// to 0.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Faults {
-    /// From which chance is drawn: the same seed and the same calls give the same faults.
+    /// Seed of the RNG. The same seed and the same calls produce the same faults.
     pub seed: u64,
-    /// That a copy is lost after the broker confirmed the frame, as a full inbox loses it.
+    /// Probability that a copy of a confirmed frame is lost, as when an inbox overflows.
     pub drop: f64,
-    /// That a copy is delivered twice.
+    /// Probability that a copy of a frame is delivered twice.
     pub duplicate: f64,
-    /// That a copy is delayed, and so overtaken by others.
+    /// Probability that a copy of a frame is delayed, which reorders it.
     pub delay: f64,
-    /// By how many milliseconds at most a delayed copy is.
+    /// Maximum delay of a delayed copy in milliseconds.
     pub delay_ms_max: u64,
-    /// That publishing a frame is reported failed; half of those arrive all the same.
+    /// Probability that a publish is reported as failed. Half of those frames are delivered anyway.
     pub fail: f64,
 }
 
-/// What a bus has done since it was made.
+/// Statistics of the in-process broker since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BusStats {
-    /// Inboxes that there are now.
+    /// Current number of inboxes.
     pub inboxes: usize,
-    /// Frames that were published.
+    /// Number of frames published.
     pub published: u64,
-    /// Bytes of them.
+    /// Total size of the published frames in bytes.
     pub published_bytes: u64,
-    /// Messages that were delivered, repetitions included.
+    /// Number of messages delivered, including redeliveries.
     pub delivered: u64,
-    /// Bytes of them.
+    /// Total size of the delivered messages in bytes.
     pub delivered_bytes: u64,
-    /// Messages that full inboxes dropped.
+    /// Number of messages dropped from full inboxes.
     pub dropped: u64,
-    /// Inboxes that vanished because nobody used them for the retention.
+    /// Number of inboxes deleted after being unused for the retention period.
     pub expired_inboxes: u64,
-    /// Frames that were reported unroutable.
+    /// Number of frames reported as unroutable.
     pub unroutable: u64,
-    /// Frames that were reported failed.
+    /// Number of frames reported as failed.
     pub failed: u64,
-    /// Messages that the log holds now.
+    /// Current number of messages in the broker log.
     pub log_messages: usize,
-    /// Bytes of their bodies.
+    /// Current size of the message bodies in the broker log, in bytes.
     pub log_bytes: usize,
 }
 
-/// The in-process broker of one cluster. Clones are the same bus.
+/// The in-process broker of one cluster. Clones share the same state.
 #[derive(Clone)]
 pub struct Bus {
     state: Arc<Mutex<State>>,
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    // No call leaves the state half changed where it could panic, so a poisoned lock guards a sound state.
+    // Ignoring poisoning is safe, because no method can panic while the state is partly updated.
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -84,13 +86,13 @@ impl fmt::Debug for Bus {
 }
 
 impl Bus {
-    /// A bus with these bounds, on the real clock.
+    /// Creates a bus with the given queue limits that uses the real clock.
     pub fn new(config: BusConfig) -> Self {
         Self::on(Clock::Monotonic(Instant::now()), config)
     }
 
-    /// A bus on a virtual clock. After the clock has moved, [`Bus::poll`] lets delayed messages arrive; times to live
-    /// and expiries are looked at by whatever call comes next.
+    /// Creates a bus that uses a virtual clock. After advancing the clock, call [`Bus::poll`] to
+    /// deliver delayed messages. TTLs and inbox expiry are applied lazily by the next call.
     pub fn with_clock(config: BusConfig, clock: VirtualClock) -> Self {
         Self::on(Clock::Virtual(clock), config)
     }
@@ -99,7 +101,7 @@ impl Bus {
         Self { state: Arc::new(Mutex::new(State::new(clock, config))) }
     }
 
-    /// Connects a replica, as [`Broker::attach`] does, without waiting.
+    /// Connects a replica, as a synchronous [`Broker::attach`].
     pub fn connect(&self, attachment: &Attachment) -> BusLink {
         let (name, wake) = (Arc::from(attachment.name.as_str()), Arc::new(Notify::new()));
         let retention = Duration::from_millis(attachment.retention_ms);
@@ -107,33 +109,35 @@ impl Bus {
         BusLink { state: Arc::clone(&self.state), id, wake, backlog, name }
     }
 
-    /// Lets everything arrive that is due. Needed with a virtual clock only.
+    /// Delivers the delayed messages that are due. This is only needed with a virtual clock.
     pub fn poll(&self) {
         lock(&self.state).release_delayed();
     }
 
-    /// When the next delayed message is due, in the clock's milliseconds.
+    /// Returns the time at which the next delayed message is due, in milliseconds on the bus's
+    /// clock.
     pub fn next_due_ms(&self) -> Option<u64> {
         let due = lock(&self.state).next_due()?;
         u64::try_from(due.as_millis()).ok()
     }
 
-    /// Breaks the link of the replica of this name, as a network does; whether there was one.
+    /// Breaks the named replica's connection to simulate a network failure. Returns whether it was
+    /// connected.
     pub fn cut(&self, name: &str) -> bool {
         lock(&self.state).end(name, BrokerError::Unreachable("the broker connection was cut".to_owned()))
     }
 
-    /// Changes what goes wrong from now on; the seed begins anew.
+    /// Replaces the fault settings and reseeds the RNG.
     pub fn set_faults(&self, faults: Faults) {
         lock(&self.state).set_faults(faults);
     }
 
-    /// What the bus has done.
+    /// Returns the current statistics.
     pub fn stats(&self) -> BusStats {
         lock(&self.state).stats()
     }
 
-    /// How many messages and bytes wait in this inbox; `None` if there is no such inbox.
+    /// Returns the number of messages and bytes queued in an inbox, or `None` if it does not exist.
     pub fn inbox_load(&self, name: &str) -> Option<(usize, usize)> {
         lock(&self.state).inbox_load(name)
     }
@@ -159,7 +163,8 @@ impl Broker for Bus {
     }
 }
 
-/// Reads the log as it stood when it was opened; bodies are shared with it.
+/// Reads a snapshot of the log taken when the reader was opened. Message bodies are shared, not
+/// copied.
 struct BusLogReader {
     rest: VecDeque<Bytes>,
 }
@@ -213,8 +218,8 @@ impl Link for BusLink {
                 if let Some(event) = self.try_next() {
                     return event;
                 }
-                // Whoever has something for this link leaves a permit, so nothing is missed between the look and the
-                // wait.
+                // `notify_one` stores a permit, so an event that arrives between the check above
+                // and the wait below is not missed.
                 let until_due = lock(&self.state).until_due();
                 tokio::select! {
                     () = self.wake.notified() => {}
@@ -238,7 +243,7 @@ impl Link for BusLink {
     }
 
     fn detach(self: Box<Self>) -> BoxFuture<'static, ()> {
-        // What was published has arrived, and dropping the link does the rest.
+        // Publishing is synchronous, so there is nothing to flush before dropping the link.
         Box::pin(async move { drop(self) })
     }
 

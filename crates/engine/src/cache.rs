@@ -1,4 +1,5 @@
-//! Keeps machine code from one start of a program to the next: compiling the component takes seconds on a small machine.
+//! Caches the component's machine code on disk, because compiling it takes seconds on a small
+//! machine.
 
 use std::collections::hash_map::DefaultHasher;
 use std::env;
@@ -11,11 +12,12 @@ use std::time::Duration;
 use wasmtime::Engine;
 use wasmtime::component::Component;
 
-/// How long a file stays. Each version of the program leaves its own, and nobody else removes them.
+/// Age after which cache files are deleted. Every Dayfly version adds a file, and nothing else
+/// cleans them up.
 const KEPT: Duration = Duration::from_secs(30 * 24 * 3_600);
 
-/// `$XDG_CACHE_HOME/dayfly` or `~/.cache/dayfly`, if nobody but this user can write there: what is in it runs as a part of
-/// the program.
+/// Returns `$XDG_CACHE_HOME/dayfly` or `~/.cache/dayfly`, provided that only the current user can
+/// write to it. Its contents are executed as native code.
 pub(crate) fn folder_of_user() -> Option<PathBuf> {
     let absolute = |variable| env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
     let caches = absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME")?.join(".cache")))?;
@@ -39,7 +41,7 @@ fn is_private(folder: &Path) -> bool {
         .is_ok_and(|found| found.is_dir() && found.uid() == user && found.mode() & WRITABLE_BY_OTHERS == 0)
 }
 
-/// Who may write is not known here.
+/// Disables the cache on platforms where directory permissions cannot be checked.
 #[cfg(not(unix))]
 fn make_private(_: &Path) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
@@ -50,23 +52,24 @@ fn is_private(_: &Path) -> bool {
     false
 }
 
-/// Compiles a component of this hash, unless its machine code for this engine is in the folder already; else it is left there.
+/// Loads a component's machine code from the cache, or compiles the component and caches the
+/// result.
 pub(crate) fn component(engine: &Engine, bytes: &[u8], hash: &str, folder: &Path) -> wasmtime::Result<Component> {
     let mut settings = DefaultHasher::new();
     engine.precompile_compatibility_hash().hash(&mut settings);
     let path = folder.join(format!("{hash}-{:016x}.cwasm", settings.finish()));
-    // SAFETY: only this user can write to the folder, and the program writes whole files, each named for what it was made
-    // of and for.
+    // SAFETY: only this user can write to the directory. Files are written atomically, and named
+    // after the component hash and engine settings that they were compiled with.
     if let Ok(found) = unsafe { Component::deserialize_file(engine, &path) } {
         return Ok(found);
     }
     let compiled = Component::new(engine, bytes)?;
-    // A full disk or one that is only read makes the next start slower, and is no reason to refuse this one.
+    // Ignore write errors: a full or read-only disk only makes the next start slower.
     let _ = compiled.serialize().map(|code| keep(&path, &code));
     Ok(compiled)
 }
 
-/// Puts a whole file into its place, also if the machine stops meanwhile, and removes old ones.
+/// Writes a cache file atomically and durably, and deletes expired files.
 fn keep(path: &Path, code: &[u8]) -> io::Result<()> {
     let own = path.with_extension(format!("{}.new", std::process::id()));
     let mut file = File::create(&own)?;
@@ -91,7 +94,7 @@ mod tests {
     use super::*;
     use crate::artefact::hash_hex;
 
-    /// A component that exports a module under this name.
+    /// Builds a component that exports a module with the given name.
     fn named(name: &str) -> Vec<u8> {
         let text = format!(r#"(component (core module $m) (export "{name}" (core module $m)))"#);
         wat::parse_str(text).expect("a component")
@@ -102,20 +105,23 @@ mod tests {
     }
 
     fn files(folder: &Path) -> Vec<PathBuf> {
-        fs::read_dir(folder).expect("a folder").map(|entry| entry.expect("an entry").path()).collect()
+        fs::read_dir(folder)
+            .expect("the cache directory is accessible")
+            .map(|entry| entry.expect("an entry").path())
+            .collect()
     }
 
     #[test]
     fn code_is_compiled_once_and_again_if_its_file_is_broken() {
         let folder = ScratchPath::new("cache");
-        make_private(&folder).expect("a folder");
+        make_private(&folder).expect("the cache directory is accessible");
         let engine = Engine::default();
         let component = |bytes: &[u8]| component(&engine, bytes, &hash_hex(bytes), &folder);
         let (first, other) = (named("first"), named("other"));
         assert!(exports(&component(&first).expect("it compiles"), "first"));
-        let file = files(&folder).pop().expect("its file");
+        let file = files(&folder).pop().expect("a cache file was written");
 
-        // Another's code in its place shows that the file is what runs.
+        // Replace the cached code with another component's, to prove that the cache is used.
         fs::write(&file, engine.precompile_component(&other).expect("it compiles")).expect("it is written");
         assert!(exports(&component(&first).expect("it loads"), "other"));
 
@@ -123,9 +129,9 @@ mod tests {
         assert!(exports(&component(&first).expect("it compiles"), "first"));
         assert!(exports(&component(&first).expect("it loads"), "first"));
 
-        // What nobody made anew for long goes with the next that is written.
+        // Writing a new cache file deletes expired ones.
         let long_ago = SystemTime::now() - KEPT - Duration::from_secs(60);
-        File::options().append(true).open(&file).and_then(|file| file.set_modified(long_ago)).expect("a time");
+        File::options().append(true).open(&file).and_then(|file| file.set_modified(long_ago)).expect("mtime is set");
         component(&other).expect("it compiles");
         let left = files(&folder);
         assert!(left.len() == 1 && !left.contains(&file), "{left:?}");
@@ -136,9 +142,9 @@ mod tests {
     fn a_folder_in_which_others_may_write_is_not_trusted() {
         use std::os::unix::fs::PermissionsExt as _;
         let folder = ScratchPath::new("cache");
-        make_private(&folder).expect("a folder");
+        make_private(&folder).expect("the cache directory is accessible");
         assert!(is_private(&folder));
-        fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).expect("it is ours");
+        fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).expect("the test owns the directory");
         assert!(!is_private(&folder));
     }
 }

@@ -1,9 +1,10 @@
-//! The HTTP requests of triggers (`wit/calls.wit`). The host chooses the HTTP client, and the
-//! module `webhook` has one.
+//! Types for the webhook requests that triggers make (`wit/calls.wit`). The host chooses the HTTP
+//! client; the `webhook` module provides one.
 
 use wasmtime::component::{ComponentType, Lift, Lower};
 
-/// `calls.call`: a `POST`. It has no `Debug`, since its URL and headers may be secret.
+/// An HTTP `POST` request of a trigger (`calls.call`). It does not implement `Debug`, since its URL
+/// and headers may contain secrets.
 #[derive(Clone, ComponentType, Lift)]
 #[component(record)]
 #[allow(missing_docs, reason = "documented in wit/")]
@@ -16,7 +17,7 @@ pub struct Call {
     pub aws_region: Option<String>,
 }
 
-/// `calls.reply`: the head of an answer.
+/// The status and `Location` header of a webhook response (`calls.reply`).
 #[derive(Clone, Debug, PartialEq, Eq, ComponentType, Lower)]
 #[component(record)]
 #[allow(missing_docs, reason = "documented in wit/")]
@@ -25,11 +26,11 @@ pub struct CallReply {
     pub location: Option<String>,
 }
 
-/// Where a replica's triggers may call, and how.
+/// The hosts that a replica's triggers may call, and the HTTP client to use.
 #[derive(Clone, Debug)]
 pub struct Calls {
-    /// The setting `trigger-hosts`, which only the component reads.
+    /// The value of the `trigger-hosts` setting, which the component parses.
     pub hosts: String,
-    /// Makes one request, and follows no redirect. It may block for 10 s.
+    /// Sends one request without following redirects. It may block for up to 10 s.
     pub post: fn(&Call) -> Result<CallReply, String>,
 }

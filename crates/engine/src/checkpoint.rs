@@ -1,4 +1,5 @@
-//! Stored state: where a replica's parts are kept. To the replica it is a peer that never speaks.
+//! Checkpoint stores, which persist a replica's state as keyed parts. Loading a part is a CRDT
+//! join, just like receiving state from a peer.
 
 mod directory;
 mod file;
@@ -14,55 +15,59 @@ use crate::contract::Part;
 pub use directory::DirectoryVault;
 pub use lock::{FolderLock, first_name};
 
-/// Keeps parts under their keys. Parts join, so what several replicas stored may be mixed, and an old part does no
-/// harm.
+/// A store of checkpoint parts by key. Loading joins the parts, so it is safe to mix parts from
+/// several replicas or to load outdated ones.
 pub trait Vault: Send + Sync {
-    /// All parts. On an error the replica starts without them, and is filled by its peers. What could not be read is kept.
+    /// Loads all parts. On an error, the replica starts empty and bootstraps from its peers.
+    /// Unreadable data is left in place.
     fn load(&self) -> BoxFuture<'_, Result<Loaded, VaultError>>;
 
-    /// Puts parts, whose keys differ, in place of what stood under their keys. On an error any of them may have been
-    /// stored; they are given again the next time.
+    /// Stores parts with distinct keys, replacing earlier parts under those keys. After an error,
+    /// any of them may have been stored, and the next save passes them again.
     fn store(&self, parts: Vec<Part>) -> BoxFuture<'_, Result<(), VaultError>>;
 
-    /// The keys of the parts that [`Vault::remove`] may remove: those that the replica has taken in or stored.
+    /// Returns the keys of the parts that the replica has loaded or stored. Only these may be
+    /// passed to [`Vault::remove`].
     fn keys(&self) -> Vec<String> {
         Vec::new()
     }
 
-    /// Removes the parts of writers that the stored state has forgotten. On an error some may be left, which does no harm.
+    /// Removes the parts of retired writers. Parts left behind by an error are harmless.
     fn remove(&self, _keys: Vec<String>) -> BoxFuture<'_, Result<(), VaultError>> {
         Box::pin(async { Ok(()) })
     }
 
-    /// The replica refused a part that `load` gave, for this reason, perhaps since a later version wrote it. A vault that
-    /// outlives programs keeps the part, whatever is stored under its key. Gives what is to be told.
+    /// Records that the replica rejected a loaded part, perhaps because a newer version wrote it,
+    /// and returns the error to report. A persistent store must never overwrite that part.
     fn refused(&self, part: &Part, reason: &str) -> VaultError {
         VaultError(format!("part {}: {reason}", part.key))
     }
 }
 
-/// What a vault holds.
+/// The result of loading a checkpoint store.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Loaded {
-    /// The parts that are sound.
+    /// The parts that were read intact.
     pub parts: Vec<Part>,
-    /// What is wrong with each of the others.
+    /// An error for each part that could not be read.
     pub broken: Vec<VaultError>,
 }
 
-/// Why a vault could not be read or written, for people; it names the path.
+/// An error from reading or writing a checkpoint store. The message is for users and includes the
+/// path.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("stored state: {0}")]
 pub struct VaultError(pub String);
 
 impl VaultError {
-    /// Of a file or folder that could not be taken in: what is wrong with it, and what becomes of it.
+    /// Creates the error for a file or directory that could not be loaded and was left in place.
     pub fn left(what: impl std::fmt::Display) -> Self {
         Self(format!("{what}. It was left in place and will be read again at the next start"))
     }
 }
 
-/// A vault that lives as long as the process: it outlives replicas, and shows in tests what they store.
+/// An in-memory checkpoint store. It can outlive replicas, which lets tests inspect and reload
+/// their saves.
 #[derive(Debug, Default)]
 pub struct MemoryVault(Mutex<BTreeMap<String, Vec<u8>>>);
 

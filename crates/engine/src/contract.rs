@@ -1,9 +1,10 @@
-//! The contract in `wit/`, as Rust: made from the same files that the component is built against.
+//! Rust bindings for the interfaces in `wit/`, generated from the same files that the component is
+//! built against.
 //!
-//! The world's imports (`wasi:clocks`, `wasi:random`) do not stand in `wit/`, since the component takes them from the
-//! crate `wasi`; [`crate::world`] gives them to it.
+//! The imports (`wasi:clocks`, `wasi:random`) are not in `wit/`, since the component gets them from
+//! the `wasi` crate. [`crate::world`] provides them.
 
-// The doc comments of wit/ are carried over; what the macro adds of its own has none.
+// The macro copies doc comments from `wit/`, but also generates undocumented items.
 #![allow(missing_docs)]
 
 wasmtime::component::bindgen!({

@@ -1,8 +1,9 @@
-//! The drive loop: carries out for one replica what `dayfly-driver` asks for, and tells it what happens.
+//! The event loop of one replica. It runs the tasks from `dayfly-driver` and reports events back to
+//! the driver.
 //!
-//! While the replica is awake the loop waits for whichever comes first: a command, an event of the link, a link where
-//! there is none, a piece of the log, the vault, or a time. While it is frozen only commands are looked at: no tick, no
-//! delivery, no acknowledgement.
+//! While the replica is awake, the loop waits for a command, a broker event, a connection attempt,
+//! a batch from the broker log, the checkpoint store, or a timer. While it is frozen, the loop
+//! handles only commands: there are no ticks, deliveries or acknowledgements.
 //!
 //! The connection, log replay, storage, watches, webhooks and instance recycling each own their
 //! state in a module. They borrow the [`Component`] to call the replica.
@@ -52,19 +53,19 @@ use crate::report::{Ended, Phase, Report};
 use crate::runtime::Runtime;
 use crate::world::Chance;
 
-/// What a replica is asked to do.
+/// A message from a `Replica` handle to its event loop.
 pub(crate) enum Command {
     Invoke {
         request: Request,
         answer: oneshot::Sender<Response>,
         taken: Arc<AtomicBool>,
     },
-    /// The same for a read whose answers are wanted as they change.
+    /// Subscribes to a read, to receive a new response whenever the result changes.
     Watch {
         request: Request,
         answers: oneshot::Sender<Watched>,
     },
-    /// Answers while it is awake; a frozen replica drops it.
+    /// Serves a request without waking the replica. A frozen replica drops the request.
     Peek {
         request: Request,
         answer: oneshot::Sender<Response>,
@@ -77,32 +78,36 @@ pub(crate) enum Command {
         grant: Grant,
         done: oneshot::Sender<()>,
     },
-    /// Answers when the component is done with them; dropped if it is frozen before.
+    /// Injects messages, and signals `done` once the component has processed them. `done` is
+    /// dropped if the replica freezes first.
     Deliver {
         bodies: Vec<Bytes>,
         done: oneshot::Sender<()>,
     },
-    /// Freezes it. A broker that takes none of its writes is waited for so long.
+    /// Freezes the replica, waiting up to `timeout` for a broker that confirms no writes.
     Suspend {
         patience: Duration,
         done: oneshot::Sender<()>,
     },
-    /// Has it end. A broker that takes none of its writes is waited for so long.
+    /// Shuts the replica down gracefully, waiting up to `timeout` for a broker that confirms no
+    /// writes.
     Leave {
         patience: Duration,
         done: oneshot::Sender<()>,
     },
 }
 
-/// How long an end waits for the outcomes of frames that carry no writes, and then for the end of the link.
+/// How long a shutdown waits for the outcomes of frames without writes, and then for the connection
+/// to close.
 pub(crate) const SETTLE_MAX: Duration = Duration::from_secs(2);
-/// How many commands are carried out before the broker is listened to again.
+/// Maximum number of commands handled before the broker is polled again.
 const COMMANDS_A_TURN: usize = 32;
-/// No wait is longer: the wall clock, which the component's times refer to, may jump, and a process that was stopped
-/// while it waited notices only what went beyond the wait.
+/// Maximum length of a single wait. The component's timers use the wall clock, which may jump, and
+/// a process pause is only detected if it outlasts the wait.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
-/// A reason to leave the loop. A broken link is mended within it.
+/// The reason for exiting the event loop. A broken connection is not one, since the loop
+/// reconnects.
 #[derive(Debug)]
 struct End(Ended);
 
@@ -112,24 +117,24 @@ impl From<Lost> for End {
     }
 }
 
-/// An instance that has been started.
+/// A component instance on which `lifecycle.start` has been called.
 pub(crate) struct Begun {
-    /// Where it can move to another.
+    /// The runtime, used to create a replacement instance for recycling.
     pub(crate) runtime: Runtime,
     pub(crate) instance: Instance,
-    /// What its start asked for.
+    /// The effects returned by `lifecycle.start`.
     pub(crate) effects: Effects,
-    /// The broker had no log for it.
+    /// Whether the configured broker log was missing before the replica connected.
     pub(crate) doubts_log: bool,
 }
 
-/// One replica, and the ways to all that it needs.
+/// The event loop of one replica, with all the state that it owns.
 pub(crate) struct Drive {
     component: Component,
     commands: mpsc::Receiver<Command>,
-    /// A command that came while an awake period ended, and wants the replica awake: it is the next to be carried out.
+    /// A command that arrived during suspension and needs the replica awake. It is handled next.
     next_command: Option<Command>,
-    /// Who waits until the replica is awake, or frozen.
+    /// Callers waiting for a wake, suspend or leave command to complete.
     waiting: Vec<oneshot::Sender<()>>,
     replay: Replay,
     storage: Storage,
@@ -140,9 +145,9 @@ pub(crate) struct Drive {
     counters: Counters,
 }
 
-/// What a turn of the loop is about.
+/// The event that ended a wait of the event loop.
 enum Turn {
-    /// None: nobody can give a command any more.
+    /// A command, or `None` if all handles to the replica were dropped.
     Command(Option<Command>),
     Connection(ConnectionEvent),
     Read(Read),
@@ -208,10 +213,10 @@ impl Drive {
         self.counters.clone()
     }
 
-    /// Runs until the replica ends. Cancelling it anywhere is a kill.
+    /// Runs the replica until it stops. Cancelling this future kills the replica.
     pub(crate) async fn run(mut self) {
         let Err(End(ended)) = self.live().await;
-        // Those who wait hear that it ended: their channels close with `self`.
+        // Dropping `self` publishes this reason and closes the channels of all waiting callers.
         self.reporter.ended = ended;
     }
 
@@ -235,12 +240,13 @@ impl Drive {
                     Some(command) => Some(command),
                     None => self.commands.recv().await,
                 };
-                // Time that passes while it is frozen is not unnoticed.
+                // Time spent frozen is expected, so reset the stall detector.
                 self.expect(Duration::ZERO);
                 self.obey(command.ok_or(End(Ended::Killed))?).await?;
                 continue;
             };
-            // Twice a turn: here for what the last turn took, below for what this one waits for.
+            // Check for a stall twice per iteration: here for the work just done, and below for the
+            // wait.
             self.component.connection.notice_gap(&mut self.component.driver).await;
             let wait_until = self.component.clock.at(due).min(Instant::now() + WAIT_MAX);
             let wait_until = self.watches.due().map_or(wait_until, |due| due.min(wait_until));
@@ -261,10 +267,12 @@ impl Drive {
                     self.obey_waiting().await?;
                     self.carry_out().await?;
                     if !self.commands.is_empty() {
-                        // Where sockets share this thread, answers go out and confirmations come in before the next requests.
+                        // If HTTP I/O shares this thread, let it send responses and receive
+                        // confirms before more requests are handled.
                         tokio::task::yield_now().await;
                     }
-                    // Some commands take their time, and are bounded in it.
+                    // A command may block until its own timeout. Reset the stall detector so this
+                    // is not mistaken for a freeze.
                     self.expect(Duration::ZERO);
                 }
                 Turn::Command(None) => return Err(End(Ended::Killed)),
@@ -288,8 +296,8 @@ impl Drive {
         }
     }
 
-    /// Takes commands that wait already, without looking at anything else in between: where many clients ask at once,
-    /// that costs more than the answers.
+    /// Handles already queued commands in one batch. Under load, polling the broker and timers
+    /// between commands would cost more than serving them.
     async fn obey_waiting(&mut self) -> Result<(), End> {
         for _ in 1..COMMANDS_A_TURN {
             if !self.component.driver.is_awake() || self.component.driver.is_waking() {
@@ -303,16 +311,16 @@ impl Drive {
 
     async fn obey(&mut self, command: Command) -> Result<(), End> {
         if !matches!(command, Command::Invoke { .. } | Command::Watch { .. } | Command::Peek { .. }) {
-            // What was asked before comes before.
+            // Finish earlier requests first, to preserve the order of commands.
             self.carry_out().await?;
         }
-        // Not read before it is needed: most commands are requests.
+        // Read the time only in the arms that need it, since most commands are plain requests.
         let clock = self.component.clock;
         match command {
             Command::Peek { request, answer } => {
                 self.component.driver.look(Asked { request, reply: Reply::Once(answer), taken: None })
             }
-            // Whoever gave it hears from the dropped channel that it was not carried out.
+            // Dropping the command closes its channel, which signals that it was not executed.
             _ if self.component.driver.is_leaving() => {}
             Command::Suspend { patience, done } => {
                 self.component.driver.suspend(patience, clock.now());
@@ -348,7 +356,7 @@ impl Drive {
         Ok(())
     }
 
-    /// Carries out all that there is to do.
+    /// Runs the driver's tasks until none are left.
     async fn carry_out(&mut self) -> Result<(), End> {
         while let Some(task) = self.component.driver.next(self.component.clock.now()) {
             let has_answered = self.component.act();
@@ -356,7 +364,8 @@ impl Drive {
                 Task::Wake(until_ms) => {
                     let effects = self.component.instance.wake(until_ms)?;
                     self.component.take(effects);
-                    // Whoever hears the answer that comes next may look whether it is awake.
+                    // Publish the status now, so that a client receiving the next response sees the
+                    // replica as awake.
                     self.tell();
                 }
                 Task::Tick => {
@@ -378,7 +387,8 @@ impl Drive {
                 Task::Settle(receipts) => {
                     self.counters.settled(&receipts);
                     if has_answered && self.component.driver.unanswered() == 0 {
-                        // Where sockets share this thread, the answers go out first. Nobody else waits for what follows.
+                        // If HTTP I/O shares this thread, let it send the responses first. No other
+                        // client is waiting for the call below.
                         tokio::task::yield_now().await;
                     }
                     let receipts: Vec<Receipt> = receipts.into_iter().map(Receipt::from).collect();
@@ -428,7 +438,8 @@ impl Drive {
                     if let Some(link) = self.component.connection.take_link() {
                         let _ = timeout(SETTLE_MAX, link.retire()).await;
                     }
-                    // Whoever asked may look whether all was stored and sent.
+                    // Publish the final status first, so that the caller of `leave` can check that
+                    // all writes were stored and sent.
                     self.tell();
                     self.answer_waiting();
                     return Err(End(Ended::Left));
@@ -454,10 +465,10 @@ impl Drive {
         Ok(())
     }
 
-    /// What was commanded has been carried out.
+    /// Notifies the callers whose wake, suspend or leave command has completed.
     fn answer_waiting(&mut self) {
         for done in self.waiting.drain(..) {
-            // Who asked may be gone.
+            // The caller may have dropped its receiver.
             let _ = done.send(());
         }
     }
@@ -467,12 +478,13 @@ impl Drive {
             Reply::Once(answer) => answer,
             Reply::Changes(answers) => {
                 let watched = self.watches.watch(&mut self.component, &mut self.storage, request)?;
-                // Who asked may be gone.
+                // The caller may have dropped its receiver.
                 let _ = answers.send(watched);
                 return Ok(());
             }
         };
-        // Whoever asked has gone away meanwhile: nobody would hear the answer, so nothing is begun.
+        // Skip the request if the client has disconnected, since the response could not be
+        // delivered.
         if answer.is_closed() {
             return Ok(());
         }
@@ -508,7 +520,8 @@ impl Drive {
         Ok(())
     }
 
-    /// Moves to a fresh instance if that frees much memory and nothing is in flight.
+    /// Moves the replica to a fresh instance if that frees a lot of memory and nothing is in
+    /// flight.
     async fn move_if_worth(&mut self) -> Result<(), End> {
         if !self.recycler.is_worthwhile(&mut self.component)? {
             return Ok(());
@@ -524,9 +537,9 @@ impl Drive {
             }
             self.carry_out().await?;
         }
-        // What the vault is being given is counted in the versions of this instance.
+        // A save in progress refers to version numbers that only the current instance knows.
         let is_busy = self.storage.is_saving() || self.replay.is_reading() || self.component.driver.is_waking();
-        // Leases and calls are known to this instance alone.
+        // Pending counter leases and webhook calls cannot be transferred to a new instance.
         if is_busy
             || self.component.driver.unanswered() > 0
             || !self.webhooks.is_idle(self.component.epoch)

@@ -1,4 +1,5 @@
-//! The host's side of an instance: what it sees of the world, and what it may use.
+//! Host-side state of a component instance: its clock and RNG, and the enforcement of its time and
+//! memory limits.
 
 use std::time::Duration;
 
@@ -9,32 +10,33 @@ use crate::lost::{Cause, Lost};
 use crate::stopwatch::{TICK, thread_time};
 use crate::world::World;
 
-/// What belongs to one instance on the host's side.
+/// The data in the wasmtime store of one instance.
 pub(crate) struct Guest {
     pub(crate) world: Box<dyn World>,
     limits: Limits,
-    /// The thread's processor time at the call's first deadline, which comes within a tick of its beginning. Asking for
-    /// it costs a system call, which calls that are over by then, nearly all of them, are spared.
+    /// The thread's CPU time at the call's first epoch deadline, at most one tick after the call
+    /// began. Reading it lazily saves a system call for the vast majority of calls, which finish
+    /// earlier.
     began: Began,
-    /// How often the call that runs was given more time.
+    /// Number of times that the current call's deadline was extended.
     extensions: u32,
     overran: bool,
-    /// The size that the call that runs was last refused.
+    /// The memory size in bytes that the current call last requested and was denied.
     refused_bytes: Option<usize>,
-    /// The size of its memory as last granted; memories only grow.
+    /// Current size of the instance's memory in bytes. It never shrinks.
     pub(crate) memory_bytes: usize,
 }
 
-/// Since when a call is watched.
+/// The starting point for measuring the CPU time of a call.
 #[derive(Clone, Copy, Debug)]
 enum Began {
-    /// Its first deadline has not come.
+    /// The call has not reached its first epoch deadline yet.
     Unwatched,
-    /// Since this processor time of the thread; none where the system does not tell.
+    /// The thread's CPU time at the first deadline, or `None` if the platform does not report it.
     At(Option<Duration>),
 }
 
-/// A call whose thread did not get the processor is given this many times the limit at most.
+/// Maximum number of deadline extensions for a call whose thread was starved of CPU time.
 const EXTENSIONS_MAX: u32 = 9;
 
 impl Guest {
@@ -50,14 +52,14 @@ impl Guest {
         }
     }
 
-    /// A call begins: what happened in the last one does not count any more.
+    /// Resets the per-call state before a new call.
     pub(crate) fn begin_call(&mut self) {
         self.began = Began::Unwatched;
         self.extensions = 0;
         self.refused_bytes = None;
     }
 
-    /// What an error of the engine means.
+    /// Classifies a wasmtime error as a timeout, an out-of-memory condition or a trap.
     pub(crate) fn diagnose(&self, error: &wasmtime::Error) -> Lost {
         let (cause, detail) = match self.refused_bytes {
             _ if self.overran => (Cause::Overran, format!("it ran for more than {} ms", self.limits.call_ms)),
@@ -70,13 +72,13 @@ impl Guest {
         Lost { cause, detail }
     }
 
-    /// How many ticks of the epoch make the limit of a call, counted from a tick.
+    /// Returns the time limit of a call in epoch ticks.
     fn call_ticks(&self) -> u64 {
         u64::from(self.limits.call_ms).div_ceil(TICK.as_millis() as u64)
     }
 
-    /// The deadline has come. The first begins the watch; at the others, stop the guest, unless it was the system that
-    /// kept its thread from running.
+    /// Handles an epoch deadline. The first one starts the CPU time measurement. Later ones abort
+    /// the call, unless its thread was starved of CPU time.
     pub(crate) fn on_deadline(mut store: StoreContextMut<'_, Guest>) -> wasmtime::Result<UpdateDeadline> {
         let guest = store.data_mut();
         let limit = Duration::from_millis(guest.limits.call_ms.into());
@@ -110,10 +112,11 @@ impl ResourceLimiter for Guest {
     }
 
     fn table_growing(&mut self, current: usize, desired: usize, _max: Option<usize>) -> wasmtime::Result<bool> {
-        // Tables hold the guest's functions, and none makes functions as it runs.
+        // Tables only hold function references, and the guest creates no functions at run time, so
+        // a fixed cap suffices.
         Ok(desired <= current.max(TABLE_ELEMENTS_MAX))
     }
 }
 
-/// The most elements a guest's table may have.
+/// Maximum number of elements in a guest's table.
 const TABLE_ELEMENTS_MAX: usize = 20_000;

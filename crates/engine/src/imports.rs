@@ -1,14 +1,14 @@
-//! What a component imports: clock and randomness, which it gets from the world of its instance.
+//! Implements the component's WASI clock and random imports on top of the instance's `World`.
 
 use wasmtime::Result;
 use wasmtime::component::{ComponentType, Lift, Linker, Lower};
 
 use crate::guest::Guest;
 
-/// At most this many random bytes a call: the guest asks for 8 or 16.
+/// Maximum number of random bytes per call. The component only requests 8 or 16.
 const RANDOM_BYTES_MAX: u64 = 64 * 1024;
 
-/// `wasi:clocks/wall-clock.datetime`.
+/// Mirrors the record `wasi:clocks/wall-clock.datetime`.
 #[derive(Clone, Copy, Debug, ComponentType, Lift, Lower)]
 #[component(record)]
 struct Datetime {
@@ -16,9 +16,9 @@ struct Datetime {
     nanoseconds: u32,
 }
 
-/// Gives the component its two imports. A component that imports anything else cannot be instantiated.
+/// Defines the two WASI imports. A component that imports anything else fails to instantiate.
 pub(crate) fn add_to_linker(linker: &mut Linker<Guest>) -> Result<()> {
-    // Any 0.2.x that the component was built with is satisfied by 0.2.0: none changed since.
+    // Version 0.2.0 satisfies any 0.2.x import, and these functions have not changed since.
     let mut clock = linker.instance("wasi:clocks/wall-clock@0.2.0")?;
     clock.func_wrap("now", |mut store, ()| {
         let now_ms = store.data_mut().world.now_ms();

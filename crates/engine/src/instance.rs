@@ -1,4 +1,5 @@
-//! One live instance of the component, driven by hand: each method is a call of `wit/`, and nothing happens in between.
+//! Low-level access to one component instance. Each method calls one function in `wit/`; there is
+//! no background activity, and the caller applies the effects.
 
 use std::fmt;
 
@@ -14,28 +15,29 @@ use crate::limits::{KeyLimits, Limits};
 use crate::lost::{CallError, Cause, Lost};
 use crate::world::World;
 
-/// How many keys of parts one call brings into the component, whose memory never shrinks.
+/// Maximum number of part keys passed per call, to bound the component's memory, which never
+/// shrinks.
 const KEYS_A_CALL: usize = 1_024;
 const JOURNAL: &str = "dayfly:replica/journal@0.1.0";
 
 /// The parameters of `inbox.receive`.
 type Bodies<'a> = (&'a [&'a [u8]],);
 
-/// One live instance. Calls take effect in the order made; each runs to its end on the calling thread.
+/// An instance of the replica component. Each call runs to completion on the calling thread.
 ///
-/// After a call returned [`Lost`], every further call does, and nothing happens.
+/// Once a call has returned [`Lost`], all later calls return the same error without running.
 pub struct Instance {
     store: Store<Guest>,
     instance: component::Instance,
     replica: contract::Replica,
     overlay: Option<Overlay>,
-    /// `bursts.send`, which earlier components lack.
+    /// The `bursts.send` export, which older components lack.
     send_burst: Option<TypedFunc<(), (Effects,)>>,
-    /// `changes.changed`, once it was wanted.
+    /// The `changes.changed` export, cached on first use.
     changed: Option<TypedFunc<(), (Vec<u64>,)>>,
-    /// `access.check`, once it has keys.
+    /// The `access.check` export, available once keys are set.
     check: Option<Func>,
-    /// `calls.take`, once it may call some hosts.
+    /// The `calls.take` export, available once webhook hosts are allowed.
     take_calls: Option<TypedFunc<(), (Vec<Call>,)>>,
     lost: Option<Lost>,
 }
@@ -46,7 +48,8 @@ type Checked = (Result<Pass, Response>,);
 /// The parameters of `overlay.set-neighbours`.
 type Neighbours<'a> = (&'a [String], u32);
 
-/// The functions of the interface `overlay`, which earlier components lack: so it is not among those that the binding asks for.
+/// The exports of the `overlay` interface. Older components lack it, so it is not part of the
+/// generated bindings.
 #[derive(Clone, Copy)]
 struct Overlay {
     set_neighbours: Func,
@@ -60,7 +63,7 @@ impl Overlay {
     }
 }
 
-/// A function that not every component has.
+/// Looks up an optional export of the component.
 fn function(store: &mut Store<Guest>, instance: &component::Instance, interface: &str, name: &str) -> Option<Func> {
     let interface = instance.get_export_index(&mut *store, None, interface)?;
     let index = instance.get_export_index(&mut *store, Some(&interface), name)?;
@@ -111,56 +114,61 @@ impl Instance {
         }
     }
 
-    /// `lifecycle.start`. Refused configurations name field and bound, and may be mended and given again.
+    /// Calls `lifecycle.start`. If the configuration is rejected, the error names the field and its
+    /// bounds, and the call may be retried with a corrected one.
     pub fn start(&mut self, config: &Config) -> Result<Started, CallError> {
         self.call(|store, replica| replica.dayfly_replica_lifecycle().call_start(store, config))?
             .map_err(CallError::Refused)
     }
 
-    /// `lifecycle.wake`: begins or prolongs an awake period, until this time in milliseconds since 1970.
+    /// Calls `lifecycle.wake` to begin or extend an awake period, until the given time in
+    /// milliseconds since the Unix epoch.
     pub fn wake(&mut self, awake_until_ms: u64) -> Result<Effects, Lost> {
         self.call(|store, replica| replica.dayfly_replica_lifecycle().call_wake(store, awake_until_ms))
     }
 
-    /// `lifecycle.tick`.
+    /// Calls `lifecycle.tick` to run the replica's timers.
     pub fn tick(&mut self) -> Result<Effects, Lost> {
         self.call(|store, replica| replica.dayfly_replica_lifecycle().call_tick(store))
     }
 
-    /// `lifecycle.suspend`.
+    /// Calls `lifecycle.suspend` to prepare the replica for a freeze.
     pub fn suspend(&mut self) -> Result<Effects, Lost> {
         self.call(|store, replica| replica.dayfly_replica_lifecycle().call_suspend(store))
     }
 
-    /// `lifecycle.leave`.
+    /// Calls `lifecycle.leave` to announce that the replica is leaving the cluster.
     pub fn leave(&mut self) -> Result<Effects, Lost> {
         self.call(|store, replica| replica.dayfly_replica_lifecycle().call_leave(store))
     }
 
-    /// `inbox.receive`.
+    /// Calls `inbox.receive` with the bodies of incoming broker messages.
     pub fn receive(&mut self, bodies: &[&[u8]]) -> Result<Effects, Lost> {
         self.call(|store, replica| {
             let receive = *replica.dayfly_replica_inbox().func_receive().func();
-            // The binding that the macro makes wants each body in a vector of its own; bodies are shared between
-            // inboxes. SAFETY: the binding was checked to take a list of lists of bytes, which is what `Bodies` lowers
+            // The generated binding needs an owned vector per body, which would copy bodies shared
+            // between inboxes.
+            // SAFETY: the binding was type-checked to take `list<list<u8>>`, which `Bodies` lowers
             // to.
             let receive = unsafe { TypedFunc::<Bodies<'_>, (Effects,)>::new_unchecked(receive) };
             receive.call(store, (bodies,)).map(|(effects,)| effects)
         })
     }
 
-    /// `outbox.settle`.
+    /// Calls `outbox.settle` with the publish outcomes of frames.
     pub fn settle(&mut self, receipts: &[Receipt]) -> Result<Effects, Lost> {
         self.call(|store, replica| replica.dayfly_replica_outbox().call_settle(store, receipts))
     }
 
-    /// `bursts.send`; none if the component is earlier than that, and sends them in its own time.
+    /// Calls `bursts.send` to send the open write batch. Returns `None` for an older component,
+    /// which sends batches on a timer.
     pub fn send_burst(&mut self) -> Result<Option<Effects>, Lost> {
         let Some(send) = self.send_burst else { return Ok(None) };
         self.call(|store, _| send.call(store, ()).map(|(effects,)| Some(effects)))
     }
 
-    /// `moving.pack`: all that another instance needs to go on as this replica. None: not now, or the component is earlier than that.
+    /// Calls `moving.pack` to serialize the replica for a new instance. Returns `None` if that is
+    /// not possible right now, or if the component does not support it.
     pub fn pack(&mut self) -> Result<Option<Vec<Vec<u8>>>, Lost> {
         let Some(pack) = self.function_of_moving("pack") else { return Ok(None) };
         self.call(|store, _| {
@@ -169,7 +177,8 @@ impl Instance {
         })
     }
 
-    /// `moving.unpack`: goes on as a replica that was packed, in place of [`Self::start`]. Refused are pieces of another component.
+    /// Calls `moving.unpack`, instead of [`Self::start`], to resume a packed replica. Data packed
+    /// by a different component is rejected.
     pub fn unpack(&mut self, config: &Config, pieces: &[Vec<u8>]) -> Result<Effects, CallError> {
         let Some(unpack) = self.function_of_moving("unpack") else {
             return Err(CallError::Refused(
@@ -183,24 +192,26 @@ impl Instance {
         .map_err(CallError::Refused)
     }
 
-    /// Looked up when it is wanted, which is seldom.
+    /// Looks up an export of `moving`. It is not cached, since recycling is rare.
     fn function_of_moving(&mut self, name: &str) -> Option<Func> {
         function(&mut self.store, &self.instance, "dayfly:replica/moving@0.1.0", name).filter(|_| self.lost.is_none())
     }
 
-    /// `folding.hold`, before [`Self::start`] or [`Self::unpack`]. A component that is earlier than that never folds.
+    /// Calls `folding.hold` to prevent folding. Must precede [`Self::start`] or [`Self::unpack`].
+    /// Does nothing for an older component, which never folds.
     pub fn hold_folding(&mut self) -> Result<(), Lost> {
         let Some(hold) = self.function_of_folding("hold") else { return Ok(()) };
         self.call(|store, _| hold.typed::<(), ()>(&*store)?.call(store, ()))
     }
 
-    /// `folding.generation`; always 0 if the component is earlier than that.
+    /// Calls `folding.generation`. Returns 0 for a component without folding.
     pub fn folding_generation(&mut self) -> Result<u64, Lost> {
         let Some(generation) = self.function_of_folding("generation") else { return Ok(0) };
         self.call(|store, _| Ok(generation.typed::<(), (u64,)>(&*store)?.call(store, ())?.0))
     }
 
-    /// `folding.retired`: those of these keys of parts whose writers are forgotten.
+    /// Calls `folding.retired`, which returns the part keys in `keys` that belong to retired
+    /// writers.
     pub fn retired(&mut self, keys: &[String]) -> Result<Vec<String>, Lost> {
         let Some(ask) = self.function_of_folding("retired") else { return Ok(Vec::new()) };
         self.call(|store, _| {
@@ -217,7 +228,8 @@ impl Instance {
         function(&mut self.store, &self.instance, "dayfly:replica/folding@0.1.0", name).filter(|_| self.lost.is_none())
     }
 
-    /// `changes.watch`; none if the component is earlier than that.
+    /// Calls `changes.watch` to register a read, and returns its watch id. Returns `None` if the
+    /// component does not report changes.
     pub fn watch(&mut self, request: &Request) -> Result<Option<u64>, Lost> {
         let Some(watch) = self.function_of_changes("watch") else { return Ok(None) };
         self.call(|store, _| {
@@ -225,13 +237,14 @@ impl Instance {
         })
     }
 
-    /// `changes.unwatch`.
+    /// Calls `changes.unwatch` to unregister a watch.
     pub fn unwatch(&mut self, watch: u64) -> Result<(), Lost> {
         let Some(unwatch) = self.function_of_changes("unwatch") else { return Ok(()) };
         self.call(|store, _| unwatch.typed::<(u64,), ()>(&*store)?.call(store, (watch,)))
     }
 
-    /// `changes.changed`, ascending; none if the component is earlier than that.
+    /// Calls `changes.changed`, which returns the ids of the affected watches in ascending order.
+    /// Returns `None` if the component does not report changes.
     pub fn changed(&mut self) -> Result<Option<Vec<u64>>, Lost> {
         let changed = match self.changed {
             Some(changed) => changed,
@@ -244,26 +257,29 @@ impl Instance {
         self.call(|store, _| changed.call(store, ()).map(|(changed,)| Some(changed)))
     }
 
-    /// Looked up when it is wanted: most replicas are never watched.
+    /// Looks up an export of `changes` on demand, since most replicas are never watched.
     fn function_of_changes(&mut self, name: &str) -> Option<Func> {
         function(&mut self.store, &self.instance, "dayfly:replica/changes@0.1.0", name).filter(|_| self.lost.is_none())
     }
 
-    /// `leases.reconnected`. A component that is earlier than that has no leases.
+    /// Calls `leases.reconnected` after a lost broker connection. Does nothing for a component
+    /// without counter leases.
     pub fn reconnected(&mut self) -> Result<(), Lost> {
         let reconnected = function(&mut self.store, &self.instance, "dayfly:replica/leases@0.1.0", "reconnected");
         let Some(reconnected) = reconnected else { return Ok(()) };
         self.call(|store, _| reconnected.typed::<(), ()>(&*store)?.call(store, ()))
     }
 
-    /// `log-check.doubt`; none if the component is earlier than that.
+    /// Calls `log-check.doubt` to report that the broker log may be incomplete. Returns `None` if
+    /// the component lacks this export.
     pub fn doubt_log(&mut self) -> Result<Option<Effects>, Lost> {
         let doubt = function(&mut self.store, &self.instance, "dayfly:replica/log-check@0.1.0", "doubt");
         let Some(doubt) = doubt else { return Ok(None) };
         self.call(|store, _| Ok(Some(doubt.typed::<(), (Effects,)>(&*store)?.call(store, ())?.0)))
     }
 
-    /// `calls.allow`, before [`Self::start`] or [`Self::unpack`]. A component that is earlier than that calls nobody.
+    /// Calls `calls.allow` to set the hosts that webhooks may contact. Must precede [`Self::start`]
+    /// or [`Self::unpack`]. Does nothing for a component without webhooks.
     pub fn allow_calls(&mut self, hosts: &str) -> Result<(), CallError> {
         let (Some(allow), Some(take)) = (self.function_of_calls("allow"), self.function_of_calls("take")) else {
             return Ok(());
@@ -273,13 +289,14 @@ impl Instance {
         outcome.map_err(CallError::Refused)
     }
 
-    /// `calls.take`; none before [`Self::allow_calls`].
+    /// Calls `calls.take` to fetch queued webhook calls. Returns an empty list before
+    /// [`Self::allow_calls`].
     pub fn take_calls(&mut self) -> Result<Vec<Call>, Lost> {
         let Some(take) = self.take_calls else { return Ok(Vec::new()) };
         self.call(|store, _| Ok(take.call(store, ())?.0))
     }
 
-    /// `calls.settle`.
+    /// Calls `calls.settle` with the result of a webhook call.
     pub fn settle_call(&mut self, id: u64, outcome: Result<CallReply, String>) -> Result<Effects, Lost> {
         let settle = self
             .function_of_calls("settle")
@@ -291,7 +308,7 @@ impl Instance {
         function(&mut self.store, &self.instance, "dayfly:replica/calls@0.1.0", name).filter(|_| self.lost.is_none())
     }
 
-    /// `access.set-keys`. An instance that does not take them must not be used.
+    /// Calls `access.set-keys`. If this fails, the instance must not be used.
     pub(crate) fn set_keys(&mut self, keys: &Keys) -> Result<(), Lost> {
         let (Some(set), Some(check)) = (self.function_of_access("set-keys"), self.function_of_access("check")) else {
             return Err(unfit(
@@ -308,7 +325,7 @@ impl Instance {
         outcome.map_err(unfit)
     }
 
-    /// `idempotency.set-limits`. An instance that does not take them must not be used.
+    /// Calls `idempotency.set-limits`. If this fails, the instance must not be used.
     pub(crate) fn limit_keys(&mut self, KeyLimits { window_ms, budget_bytes }: KeyLimits) -> Result<(), Lost> {
         let set = function(&mut self.store, &self.instance, "dayfly:replica/idempotency@0.1.0", "set-limits");
         let set = set.ok_or_else(|| unfit("this component has no settings for idempotency keys".to_owned()))?;
@@ -317,7 +334,7 @@ impl Instance {
         outcome.map_err(unfit)
     }
 
-    /// `access.check`.
+    /// Calls `access.check` to authorize a request.
     pub(crate) fn check(&mut self, request: &Request) -> Result<Result<Pass, Response>, Lost> {
         let check = self.check.ok_or_else(|| unfit("no token keys are set".to_owned()))?;
         // SAFETY: `set_keys` has checked this signature.
@@ -325,7 +342,8 @@ impl Instance {
         Ok(self.call(|store, _| check.call(store, (request,)))?.0)
     }
 
-    /// Fails if a key for the stored state or the log is missing. Else whether some of it is to be sealed again.
+    /// Returns whether part of the checkpoint or broker log must be encrypted again with the
+    /// current key. Fails if a cluster key needed to read them is missing.
     pub(crate) fn check_cluster_keys(&mut self) -> Result<bool, Lost> {
         let Some(ask) = self.function_of_access("needs-resealing") else { return Ok(false) };
         let (outcome,): (Result<bool, String>,) = self.call(|store, _| ask.typed(&*store)?.call(store, ()))?;
@@ -336,46 +354,50 @@ impl Instance {
         function(&mut self.store, &self.instance, "dayfly:replica/access@0.1.0", name).filter(|_| self.lost.is_none())
     }
 
-    /// `api.invoke`. Errors of the API are answers, not errors here.
+    /// Calls `api.invoke` with an HTTP request. API errors are returned as `Ok` responses with an
+    /// error status.
     pub fn invoke(&mut self, request: &Request) -> Result<Response, Lost> {
         self.call(|store, replica| replica.dayfly_replica_api().call_invoke(store, request))
     }
 
-    /// `checkpoint.save`.
+    /// Calls `checkpoint.save`, which returns the parts changed since version `since`.
     pub fn save(&mut self, since: u64) -> Result<Saved, Lost> {
         self.call(|store, replica| replica.dayfly_replica_checkpoint().call_save(store, since))
     }
 
-    /// `journal.reset`, if the component has it.
+    /// Calls `journal.reset`, if the component exports it.
     pub(crate) fn reset_journal(&mut self) -> Result<(), Lost> {
         let Some(reset) = function(&mut self.store, &self.instance, JOURNAL, "reset") else { return Ok(()) };
         self.call(|store, _| reset.typed::<(), ()>(&*store)?.call(store, ()))
     }
 
-    /// `journal.take`. `None` if the changes are too large, or if the component has no journal.
+    /// Calls `journal.take`. Returns `None` if the changes are too large or the component has no
+    /// journal.
     pub(crate) fn take_journal(&mut self) -> Result<Option<Vec<Part>>, Lost> {
         let Some(take) = function(&mut self.store, &self.instance, JOURNAL, "take") else { return Ok(None) };
         self.call(|store, _| Ok(take.typed::<(), (Option<Vec<Part>>,)>(&*store)?.call(store, ())?.0))
     }
 
-    /// `checkpoint.load`. A refused part changed nothing; go on with the others.
+    /// Calls `checkpoint.load` with one part. A rejected part changes nothing, so the caller can
+    /// continue with the others.
     pub fn load(&mut self, part: &Part) -> Result<Effects, CallError> {
         self.call(|store, replica| replica.dayfly_replica_checkpoint().call_load(store, &part.chunk))?
             .map_err(CallError::Refused)
     }
 
-    /// `checkpoint.replay`.
+    /// Calls `checkpoint.replay` with messages from the broker log. `end` marks the last batch.
     pub fn replay(&mut self, bodies: &[&[u8]], end: bool) -> Result<Effects, Lost> {
         self.call(|store, replica| {
             let replay = *replica.dayfly_replica_checkpoint().func_replay().func();
-            // SAFETY: as in `receive`; the second parameter is a bool there as well.
+            // SAFETY: the binding was type-checked to take `list<list<u8>>` and `bool`, which these
+            // parameters lower to.
             let replay = unsafe { TypedFunc::<(&[&[u8]], bool), (Effects,)>::new_unchecked(replay) };
             replay.call(store, (bodies, end)).map(|(effects,)| effects)
         })
     }
 
-    /// `overlay.set-neighbours`. Refused are neighbours and an interval that are out of bounds, and all of them by a component
-    /// that is earlier than overlays.
+    /// Calls `overlay.set-neighbours`. Fails if the neighbours or the interval are out of bounds,
+    /// or if the component does not support overlays.
     pub fn set_neighbours(&mut self, neighbours: &[String], interval_ms: u32) -> Result<Effects, CallError> {
         let Some(overlay) = self.overlay() else {
             let reason = "this component does not support overlay neighbours: use a newer one";
@@ -388,8 +410,8 @@ impl Instance {
         .map_err(CallError::Refused)
     }
 
-    /// `overlay.elements`: how many live entries a frame brings; none, if it is no frame of the replica's cluster, or the
-    /// component is earlier than overlays.
+    /// Calls `overlay.elements`, which counts the live entries in a frame. Returns `None` if the
+    /// frame is not from this cluster or the component does not support overlays.
     pub fn elements(&mut self, body: &[u8]) -> Result<Option<u64>, Lost> {
         let Some(overlay) = self.overlay() else { return Ok(None) };
         self.call(|store, _| {
@@ -398,8 +420,8 @@ impl Instance {
         })
     }
 
-    /// The functions of `overlay`, if the component has them with the signatures of `wit/overlay.wit`. Looked up when they are
-    /// wanted, since most instances never are in an overlay.
+    /// Returns the `overlay` exports (`wit/overlay.wit`), if the component has them. They are
+    /// looked up on first use, since most instances are never part of an overlay.
     fn overlay(&mut self) -> Option<Overlay> {
         if self.overlay.is_none() && self.lost.is_none() {
             self.overlay = Overlay::find(&mut self.store, &self.instance);
@@ -407,13 +429,13 @@ impl Instance {
         self.overlay
     }
 
-    /// How large its memory has grown, in bytes: whole pages of 64 KiB, of which the system holds those that were
-    /// touched. It never shrinks.
+    /// Returns the size of the instance's linear memory in bytes. It grows in 64 KiB pages and
+    /// never shrinks. Only pages that were touched are resident.
     pub fn memory_bytes(&self) -> u64 {
         self.store.data().memory_bytes as u64
     }
 
-    /// Why the instance is lost, if it is.
+    /// Returns the error that made the instance unusable, if any.
     pub fn lost(&self) -> Option<&Lost> {
         self.lost.as_ref()
     }
@@ -443,7 +465,8 @@ fn begin_call(store: &mut Store<Guest>) {
     store.set_epoch_deadline(1);
 }
 
-/// The usual values of `wit/lifecycle.wit` for a native replica of this cluster; its name is made from randomness.
+/// Returns the default configuration from `wit/lifecycle.wit` for a native replica of `cluster`.
+/// The replica gets a random name.
 pub fn usual_config(cluster: &str) -> Config {
     Config {
         cluster: cluster.to_owned(),

@@ -1,25 +1,25 @@
-//! The types of `wit/access.wit`.
+//! Rust types for the keys and authorization results of `wit/access.wit`.
 
 use dayfly_amqp::Secret;
 use wasmtime::component::{ComponentType, Lift};
 
-/// The settings `token-keys` and `cluster-keys`, which only the component reads.
+/// The values of the `token-keys` and `cluster-keys` settings, which the component parses.
 #[derive(Clone, Debug, Default)]
 pub struct Keys {
-    /// The cluster's name, which tokens may have as their audience.
+    /// The cluster name, which access tokens may specify as their audience.
     pub cluster: String,
-    /// None: no request needs a token.
+    /// Keys that verify access tokens, or `None` if requests need no token.
     pub token_keys: Option<Secret>,
-    /// None: nothing is sealed.
+    /// Keys that encrypt frames and checkpoints, or `None` to disable encryption.
     pub cluster_keys: Option<Secret>,
 }
 
-/// `access.pass`.
+/// The result of successfully authorizing a request (`access.pass`).
 #[derive(Clone, Debug, ComponentType, Lift)]
 #[component(record)]
 pub struct Pass {
-    /// The request's query without a ticket.
+    /// The request's query string with any access ticket removed.
     pub query: String,
-    /// When its token expires, in milliseconds since 1970.
+    /// Expiry of the access token in milliseconds since the Unix epoch, if it has one.
     pub until: Option<u64>,
 }

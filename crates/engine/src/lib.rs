@@ -1,7 +1,41 @@
-//! Loads the replica component and drives it. No protocol logic stands here: what a replica says is opaque.
+//! Runs Dayfly replicas on wasmtime and tokio. The engine loads the replica component and connects
+//! it to a broker and to storage. It contains no protocol logic and treats frames as opaque bytes.
 //!
-//! The cargo feature `compiler` (on unless turned off) brings wasmtime's compiler. Without it a component is run only as
-//! machine code that was made elsewhere ([`Runtime::map`]), which starts sooner and is a third of the size.
+//! The default cargo feature `compiler` includes wasmtime's compiler. Without it, only precompiled
+//! components can be run ([`Runtime::map`]); such a build starts faster and is a third of the size.
+//!
+//! # Examples
+//!
+//! Start a replica on the in-process broker, send it a request, and shut it down:
+//!
+//! ```no_run
+//! use std::sync::Arc;
+//!
+//! use dayfly_engine::contract::Request;
+//! use dayfly_engine::{Bus, BusConfig, Limits, Replica, ReplicaOptions, Runtime, SystemWorld};
+//!
+//! # #[cfg(feature = "compiler")]
+//! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+//! let component = std::fs::read("replica.wasm")?;
+//! let runtime = Runtime::new(&component, Limits::default())?;
+//! let broker = Arc::new(Bus::new(BusConfig::default()));
+//! let options = ReplicaOptions::standing(dayfly_engine::default_config("demo"));
+//! let replica = Replica::start(&runtime, broker, SystemWorld, options).await?;
+//!
+//! let request = Request {
+//!     method: "GET".to_owned(),
+//!     path: "/v1/status".to_owned(),
+//!     query: String::new(),
+//!     headers: Vec::new(),
+//!     body: Vec::new(),
+//! };
+//! let response = replica.invoke(request).await?;
+//! println!("{}", String::from_utf8_lossy(&response.body));
+//!
+//! replica.leave().await;
+//! # Ok(())
+//! # }
+//! ```
 
 pub mod access;
 pub mod amqp;

@@ -1,4 +1,4 @@
-//! What instances may use, and the engine that follows from it.
+//! Resource limits for component instances, and the wasmtime configuration derived from them.
 
 use std::fmt;
 
@@ -8,55 +8,66 @@ use crate::runtime_error::RuntimeError;
 #[cfg(feature = "compiler")]
 use crate::target::Target;
 
-/// What instances may use, and how many there may be.
+/// Limits on the number of instances and on their memory and call duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// How many instances may live at once: 1 to 100,000. Address space is set aside for all of them, memory is not.
+    /// Maximum number of live instances, from 1 to 100,000. Address space is reserved for all of
+    /// them, but memory is not.
     pub instances: u32,
-    /// The most memory an instance may have, in bytes: 1 MiB to 4 GiB, rounded up to 64 KiB. [`Self::memory_for`]
-    /// says how much a store needs. Instances times this must fit the address space: 64 TiB. Up to about 16,000
-    /// instances, calls are a third faster, whatever this is: each then has all that a guest can address set aside.
+    /// Maximum memory per instance in bytes, from 1 MiB to 4 GiB, rounded up to 64 KiB.
+    /// [`Self::memory_for`] computes the value for a store size.
+    ///
+    /// The total for all instances must fit in 64 TiB of address space. With up to about 16,000
+    /// instances, each gets a full 4 GiB reservation, which avoids bounds checks and makes calls a
+    /// third faster.
     pub memory_bytes: u64,
-    /// How long one call may run before its instance is lost, in milliseconds: 10 to 600,000. A call whose thread was
-    /// not given the processor meanwhile has up to ten times as long. 0: as long as it likes, and all calls are a sixth faster,
-    /// since nothing looks for the end of their time. That is for guests that are known to return.
+    /// Time limit of one call in milliseconds, from 10 to 600,000. Exceeding it kills the instance.
+    /// A call whose thread is starved of CPU time gets up to ten times as long.
+    ///
+    /// 0 disables the limit, which makes calls a sixth faster. Use it only for components that are
+    /// known to return.
     pub call_ms: u32,
 }
 
 impl Default for Limits {
-    /// 1,000 instances, 256 MiB each, ten seconds a call: on a slow machine a call may take
-    /// more than one where the state is large, and the instance that is lost then may be the last that is complete.
+    /// Returns limits of 1,000 instances, 256 MiB each and 10 s per call. The time limit is
+    /// generous because a call on a large state can exceed a second on a slow machine, and killing
+    /// the instance could destroy the last full copy of the data.
     fn default() -> Self {
         Self { instances: 1_000, memory_bytes: 256 << 20, call_ms: 10_000 }
     }
 }
 
-/// The size of a page of a guest's memory.
+/// Size of a WebAssembly memory page.
 const PAGE_BYTES: u64 = 64 * 1024;
-/// All instances' memories together: half of what a process can address on today's machines.
+/// Address space available for all instance memories: half of what a process can address on current
+/// machines.
 const ADDRESS_BYTES_MAX: u64 = 64 << 40;
-/// All that a guest can name with a 32-bit address.
+/// Size of a memory slot that covers the guest's whole 32-bit address space.
 const ROOMY_SLOT_BYTES: u64 = 4 << 30;
-/// What follows a roomy slot, so that an address with the usual constant offset stays within slot and guard.
+/// Size of the guard region after a full-size slot, so that accesses with typical constant offsets
+/// need no bounds check.
 const ROOMY_GUARD_BYTES: u64 = 32 << 20;
-/// Core modules that one component may be made of. The adapter-free replica has one, and up to three shims of its
-/// encoding.
+/// Maximum core instances per component. The replica has one module, plus up to three shims added
+/// by the component encoding.
 const CORE_INSTANCES_PER_COMPONENT: u32 = 8;
-/// Tables that one component may have: the module's own, and one of the shim.
+/// Maximum tables per component. The replica's module and its shim use one each.
 const TABLES_PER_COMPONENT: u32 = 4;
 
-/// What an instance needs however small its store is: for its code, and for the largest request.
+/// Memory that an instance needs regardless of its store size, for its code and the largest
+/// request.
 const MEMORY_FLOOR_BYTES: u64 = 64 << 20;
-/// Several times what deleting a mebibyte of small items with TTLs takes on a busy machine.
+/// Call time allowed per MiB of store size. This is several times what deleting one MiB of small
+/// items with TTLs takes on a busy machine.
 const CALL_MS_PER_MIB: u64 = 500;
 const CALL_MS_MAX: u32 = 600_000;
 
-/// The limits of the idempotency keys that callers choose, as in `wit/idempotency.wit`.
+/// Limits on client-supplied idempotency keys, as defined in `wit/idempotency.wit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyLimits {
     /// How long a key is kept, in milliseconds.
     pub window_ms: u64,
-    /// How much memory the keys may take, in bytes. `None`: as much as the store.
+    /// Memory budget for the keys in bytes. `None` uses the size limit of the store.
     pub budget_bytes: Option<u64>,
 }
 
@@ -67,14 +78,14 @@ impl Default for KeyLimits {
 }
 
 impl Limits {
-    /// The memory limit for an instance with this store, as `wit/lifecycle.wit` asks for it. It
-    /// covers the copies that the largest requests make, and is seldom used up.
+    /// Returns the instance memory limit that `wit/lifecycle.wit` requires for a store of
+    /// `store_bytes`. It includes the copies made by the largest requests, and is rarely reached.
     pub fn memory_for(store_bytes: u64, keys: KeyLimits) -> u64 {
         (7 * store_bytes + keys.budget_bytes.unwrap_or(store_bytes) + MEMORY_FLOOR_BYTES).min(ROOMY_SLOT_BYTES)
     }
 
-    /// The limits for instances with this store. One call may delete a key that fills the store, so
-    /// its time limit grows with the store.
+    /// Returns limits suited to a store of `store_bytes`. The call time limit grows with the store,
+    /// because one call may delete a key that fills it.
     pub fn for_store(instances: u32, store_bytes: u64, keys: KeyLimits) -> Self {
         let call_ms = u32::try_from((store_bytes >> 20) * CALL_MS_PER_MIB).unwrap_or(u32::MAX);
         let call_ms = call_ms.clamp(Self::default().call_ms, CALL_MS_MAX);
@@ -101,8 +112,8 @@ impl Limits {
         self.memory_bytes.next_multiple_of(PAGE_BYTES)
     }
 
-    /// How memories are laid out. It follows from the limits alone, not from the machine, since machine code depends on
-    /// it: an artefact made in one place has to fit in another.
+    /// Returns the memory layout. It depends only on the limits and not on the machine, because
+    /// machine code is specific to a layout and precompiled components must be portable.
     pub(crate) fn layout(&self) -> Layout {
         let roomy = ROOMY_SLOT_BYTES + ROOMY_GUARD_BYTES;
         if u64::from(self.instances).saturating_mul(roomy) <= ADDRESS_BYTES_MAX {
@@ -112,7 +123,8 @@ impl Limits {
         }
     }
 
-    /// The same for compiling, loading and running: an artefact fits only an engine of the same layout.
+    /// Returns the wasmtime configuration shared by compiling and running, since precompiled code
+    /// only loads into an engine with the same layout.
     fn config(&self) -> Config {
         let mut pool = PoolingAllocationConfig::new();
         pool.total_component_instances(self.instances)
@@ -123,7 +135,7 @@ impl Limits {
             .total_tables(self.instances.saturating_mul(TABLES_PER_COMPONENT))
             .max_tables_per_component(TABLES_PER_COMPONENT)
             .max_memory_size(self.memory_rounded() as usize)
-            // A dead instance's memory goes back to the system at once.
+            // Return the memory of a dropped instance to the operating system immediately.
             .linear_memory_keep_resident(0)
             .table_keep_resident(0);
         let layout = self.layout();
@@ -135,20 +147,20 @@ impl Limits {
             .memory_may_move(false)
             .guard_before_linear_memory(false)
             .epoch_interruption(self.call_ms > 0)
-            // The replica has no asynchronous functions. Off it is in a build without the feature that the tests of Spin
-            // have wasmtime built with, and machine code depends on it: an artefact made in one has to fit the other.
-            // Nor does a call then pay for tasks that it does not have.
+            // The replica has no async functions. This setting affects machine code, and its
+            // default depends on a wasmtime feature that the Spin tests enable, so pin it to keep
+            // precompiled code compatible between builds. It also avoids per-call task overhead.
             .concurrency_support(false)
             .wasm_backtrace_max_frames(std::num::NonZeroUsize::new(8));
         config
     }
 
-    /// An engine that runs artefacts.
+    /// Creates an engine for running precompiled components.
     pub(crate) fn engine(&self) -> Result<Engine, RuntimeError> {
         engine(&self.config())
     }
 
-    /// An engine that compiles.
+    /// Creates an engine that compiles for `target`.
     #[cfg(feature = "compiler")]
     pub(crate) fn compiler(&self, target: Target) -> Result<Engine, RuntimeError> {
         let mut config = self.config();
@@ -162,10 +174,12 @@ fn engine(config: &Config) -> Result<Engine, RuntimeError> {
     Engine::new(config).map_err(|error| RuntimeError::Engine(format!("{error:#}")))
 }
 
-/// The address space of one memory, in bytes. How much of it may be used is bounded by [`Limits::memory_bytes`] alone.
+/// The address space reserved for one instance's memory, in bytes. Only [`Limits::memory_bytes`]
+/// limits how much of it can be used.
 ///
-/// Where a slot holds all that a guest can address, no access needs a check of bounds: what is beyond the memory faults.
-/// Where so many slots do not fit, a slot is as large as the memory may grow, and each access is checked.
+/// If a slot covers the guest's whole address space, out-of-bounds accesses fault and need no
+/// explicit check. If that many full-size slots do not fit, each slot is as large as the memory
+/// limit and every access is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Layout {
     slot_bytes: u64,
@@ -182,10 +196,11 @@ impl fmt::Display for Layout {
 mod tests {
     use super::*;
 
-    /// In a build of all hosts together wasmtime has concurrency, which the function's own build has not.
+    /// A workspace build enables wasmtime's concurrency feature, but the standalone Lambda build
+    /// does not.
     #[test]
     fn machine_code_fits_builds_without_concurrency() {
-        let engine = Limits::default().engine().expect("there is room");
+        let engine = Limits::default().engine().expect("the default limits fit the address space");
         assert!(!engine.get_concurrency_support());
     }
 }

@@ -1,26 +1,27 @@
-//! What can go wrong with an instance.
+//! Errors from calls into a component instance.
 
 use std::fmt;
 
-/// Why an instance is lost. The host goes on, and so does the database: start another replica.
+/// A fatal error that made an instance unusable. The host and the other replicas are unaffected, so
+/// the caller can start a new replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lost {
-    /// What happened.
+    /// The kind of failure.
     pub cause: Cause,
-    /// The details, for people.
+    /// A human-readable description of the failure.
     pub detail: String,
 }
 
-/// What can happen to an instance.
+/// The kind of failure that made an instance unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The guest trapped: a bug in it, or a call out of order.
+    /// The guest trapped, because of a bug or a call in the wrong order.
     Trapped,
     /// The guest did not return within [`crate::Limits::call_ms`].
     Overran,
-    /// The guest asked for more than [`crate::Limits::memory_bytes`] and gave up.
+    /// The guest aborted after requesting more memory than [`crate::Limits::memory_bytes`].
     OutOfMemory,
-    /// There was no room for another instance, or the component could not be set up.
+    /// The instance limit was reached, or the component could not be initialized.
     NotStarted,
 }
 
@@ -38,13 +39,13 @@ impl fmt::Display for Lost {
 
 impl std::error::Error for Lost {}
 
-/// Why a call that may refuse did not succeed.
+/// The error of a call whose input the component may reject.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The replica refused, and is as it was.
+    /// The component rejected the input, and its state is unchanged.
     #[error("{0}")]
     Refused(String),
-    /// The instance is lost.
+    /// The instance failed and can no longer be used.
     #[error("{0}")]
     Lost(Lost),
 }

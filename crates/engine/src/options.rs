@@ -1,4 +1,5 @@
-//! How a replica is run: when it is awake, when its writes are answered, and where its state is kept.
+//! Options for running a replica: when it is awake, when writes are acknowledged, and where
+//! checkpoints are stored.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,67 +11,73 @@ use crate::calls::Calls;
 use crate::checkpoint::Vault;
 use crate::contract::Config;
 
-/// How long a replica that leaves waits for a broker that takes none of its writes: less than the 30 s after which many a
-/// supervisor kills.
+/// How long a leaving replica waits for a broker that confirms no writes. This is below the 30 s
+/// grace period after which many supervisors kill a process.
 pub const LEAVE_PATIENCE: Duration = Duration::from_secs(20);
 
-/// When a write is answered.
+/// The durability that a write must reach before it is acknowledged to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Confirm {
-    /// When the broker has confirmed its frame: it survives this replica's death.
+    /// The broker has confirmed the write's frame, so the write survives a crash of this replica.
     Broker,
-    /// When the replica has applied it: faster, and lost if the replica dies before its frame was sent.
+    /// The replica has applied the write. This is faster, but the write is lost if the replica
+    /// crashes before sending it.
     Local,
-    /// When the broker has confirmed it, and the vault or the object store has it: it survives the death of all replicas.
+    /// The broker has confirmed the write and a checkpoint contains it, so it survives the loss of
+    /// all replicas.
     Stored,
 }
 
 impl Confirm {
-    /// How settings call them.
+    /// The names of the variants in settings.
     pub const WORDS: [&str; 3] = ["broker", "local", "stored"];
 
-    /// The one that a word of [`Self::WORDS`] names.
+    /// Parses one of the names in [`Self::WORDS`].
     pub fn of_word(word: &str) -> Option<Self> {
         let place = Self::WORDS.iter().position(|known| *known == word)?;
         Some([Self::Broker, Self::Local, Self::Stored][place])
     }
 }
 
-/// How a replica is run.
+/// Options for starting a replica.
 #[derive(Clone)]
 pub struct ReplicaOptions {
-    /// Its configuration; `component-hash` is filled in.
+    /// The component's configuration. The engine fills in `component-hash`.
     pub config: Config,
-    /// When a write is answered.
+    /// The durability required before a write is acknowledged.
     pub confirm: Confirm,
-    /// How long the broker has to confirm a write before the answer is 503 `unconfirmed`, in milliseconds.
+    /// Milliseconds to wait for the broker to confirm a write before responding with 503
+    /// `unconfirmed`.
     pub confirm_ms: u64,
-    /// Send a write that somebody waits for as soon as nobody waits for an earlier one, and gather what comes meanwhile into
-    /// the next frame, in place of gathering for `config.burst-ms`: that is only the most that a write waits then.
+    /// Whether to send a write immediately if no earlier write is in flight, and batch those that
+    /// arrive meanwhile. `config.burst-ms` is then the maximum batching delay instead of a fixed
+    /// one.
     pub prompt: bool,
-    /// How long it is awake.
+    /// When the replica is awake and for how long.
     pub lease: Lease,
-    /// Where its state is stored: read before it first wakes, written now and then while it is awake, when it is frozen
-    /// and when it leaves.
+    /// The checkpoint store. It is loaded before the first wake, and saved to periodically and when
+    /// the replica freezes or leaves.
     pub vault: Option<Arc<dyn Vault>>,
-    /// The same in an object store that replicas share, in place of a vault.
+    /// An object store shared by all replicas. If set, it is used instead of the checkpoint store
+    /// above.
     pub objects: Option<Arc<dyn Objects>>,
-    /// How often the vault is brought up to date while it is awake, in milliseconds: what a kill costs at most, if
-    /// nobody else has it. 0: only when it is frozen or leaves.
+    /// Interval between checkpoints in milliseconds, which bounds the data lost in a crash if no
+    /// peer has it. 0 saves only when the replica freezes or leaves.
     pub save_every_ms: u64,
-    /// Keeps the cluster from folding while this replica is a member.
+    /// Whether to stop the cluster from folding dead writers while this replica is a member.
     pub hold_folding: bool,
-    /// None: its triggers call nobody.
+    /// Webhook configuration for triggers, or `None` to disable webhooks.
     pub calls: Option<Calls>,
 }
 
 impl ReplicaOptions {
-    /// Whether its state is stored anywhere.
+    /// Returns whether a checkpoint store or an object store is configured.
     pub fn stores(&self) -> bool {
         self.vault.is_some() || self.objects.is_some()
     }
 
-    /// A standing replica with this configuration, confirmed by the broker within 10 s.
+    /// Returns options for an always-awake replica whose writes wait up to 10 s for a broker
+    /// confirm.
     pub fn standing(config: Config) -> Self {
         Self {
             config,

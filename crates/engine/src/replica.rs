@@ -1,4 +1,5 @@
-//! A replica that runs: an instance with its link to the broker, driven by a task of its own (see `crate::drive`).
+//! The handle to a running replica: a component instance and its broker connection, driven by a
+//! tokio task (see `crate::drive`).
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,40 +21,43 @@ use crate::report::{Ended, Phase, Report};
 use crate::runtime::Runtime;
 use crate::world::World;
 
-/// Why an invocation has no answer.
+/// The reason why a request got no response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvokeError {
-    /// The replica ended before it took the request, or is frozen and not to be woken by it, or its awake period ended while the
-    /// request waited for a lease: nothing was applied.
+    /// Nothing was applied. The replica stopped before accepting the request, is frozen and cannot
+    /// be woken by requests, or froze while the request waited for a counter lease.
     #[error("the replica stopped or was frozen before it accepted the request")]
     NotTaken,
-    /// The replica ended after it took the request: a write may or may not have been applied.
+    /// The replica stopped after accepting the request, so a write may or may not have been
+    /// applied.
     #[error("the replica stopped while handling the request: a write may or may not have been applied")]
     InDoubt,
 }
 
-/// Why a replica could not be started.
+/// The reason why a replica could not be started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StartError {
-    /// There is no room for another instance, or it was lost at once.
+    /// The instance limit was reached, or the instance failed during startup.
     #[error("{0}")]
     Instance(Lost),
-    /// The configuration is out of bounds; the text names field and bound.
+    /// The configuration is invalid. The message names the field and its bounds.
     #[error("{0}")]
     Config(String),
-    /// There is no broker, or it refused.
+    /// The broker is unreachable or rejected the connection.
     #[error("{0}")]
     Broker(BrokerError),
 }
 
-/// How long a replica that is kept awake waits for the database where somebody has it, in milliseconds: a busy machine may keep that
-/// one from answering for seconds, and then silence does not say that there is no database.
+/// Bootstrap timeout in milliseconds for a long-running replica when a complete peer is known to
+/// exist. A peer on a busy machine may take seconds to respond, so silence does not mean that the
+/// database is empty.
 pub const SERVED_MS: u32 = 30_000;
 
-/// How many commands wait for a replica at most; who sends one more waits.
+/// Capacity of the command queue. Senders wait while it is full.
 const COMMANDS_MAX: usize = 256;
 
-/// A running replica. Clones are the same one. When the last is dropped, it is killed.
+/// A handle to a running replica. Clones refer to the same replica, which is killed when the last
+/// handle is dropped.
 #[derive(Clone)]
 pub struct Replica {
     shared: Arc<Shared>,
@@ -79,10 +83,12 @@ impl fmt::Debug for Replica {
 }
 
 impl Replica {
-    /// Makes an instance, starts it, declares its inbox, loads stored state, and drives it by a task of the calling
-    /// tokio runtime. With [`Lease::Invoked`] it stays frozen until it is invoked; otherwise it wakes at once. The world
-    /// has to show
-    /// the real time; for a virtual one, step an [`crate::Instance`] by hand.
+    /// Starts a replica: creates an instance, declares its inbox, and spawns a task on the current
+    /// tokio runtime that loads any checkpoint and runs the replica.
+    ///
+    /// With [`Lease::Invoked`] the replica stays frozen until the first request; otherwise it wakes
+    /// immediately. `world` must use the real clock. For virtual time, drive an [`crate::Instance`]
+    /// directly.
     pub async fn start(
         runtime: &Runtime,
         broker: Arc<dyn Broker>,
@@ -112,7 +118,8 @@ impl Replica {
         let started = instance.start(&options.config).map_err(failed)?;
         let attachment = Attachment { name: started.name.clone(), retention_ms: options.config.retention_ms };
         let doubts_log = broker.may_have_lost_log(None).await.map_err(StartError::Broker)?;
-        // Declared before the first frame is published, and consumed from then on: what comes while it is filled waits.
+        // Attach before publishing the first frame, so that the inbox buffers messages sent during
+        // bootstrap.
         let link = broker.attach(attachment.clone()).await.map_err(StartError::Broker)?;
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
         let (name, incarnation) = (started.name, started.incarnation);
@@ -123,39 +130,39 @@ impl Replica {
         Ok(Self { shared: Arc::new(Shared { name, incarnation, commands, report, news, counters, task }) })
     }
 
-    /// Its name.
+    /// Returns the replica's name.
     pub fn name(&self) -> &str {
         &self.shared.name
     }
 
-    /// Its incarnation when it was started.
+    /// Returns the incarnation with which the replica was started.
     pub fn incarnation(&self) -> u64 {
         self.shared.incarnation
     }
 
-    /// What can be told of it now.
+    /// Returns the replica's current status.
     pub fn report(&self) -> Report {
         self.shared.report.borrow().clone()
     }
 
-    /// What it has sent and received up to now. Cheap: it does not call the replica.
+    /// Returns the replica's traffic counters. This is cheap, since it does not call the component.
     pub fn traffic(&self) -> Traffic {
         self.shared.counters.read()
     }
 
-    /// To wait for changes of the report.
+    /// Returns a receiver that is notified of every status change.
     pub fn watch(&self) -> watch::Receiver<Report> {
         self.shared.report.clone()
     }
 
-    /// The same, but for changes of what is under way alone ([`Report::quiet`], [`Report::unsettled`] and
-    /// [`Report::invocations`]): to follow a replica without being woken twice by each write.
+    /// Like `watch`, but does not notify when only [`Report::quiet`], [`Report::unsettled`] or
+    /// [`Report::invocations`] change, which happens twice per write.
     pub fn news(&self) -> watch::Receiver<Report> {
         self.shared.news.clone()
     }
 
-    /// Has it answer a request; a frozen one is woken for it, unless its lease is [`Lease::Granted`]. A write is answered
-    /// as [`ReplicaOptions::confirm`] says.
+    /// Sends a request to the replica and returns its response. A frozen replica is woken, except
+    /// under [`Lease::Granted`]. A write is acknowledged according to [`ReplicaOptions::confirm`].
     pub async fn invoke(&self, mut request: Request) -> Result<Response, InvokeError> {
         forget_lease(&mut request.headers);
         let (answer, answered) = oneshot::channel();
@@ -168,74 +175,82 @@ impl Replica {
         })
     }
 
-    /// Has it answer a read whenever the answer changes; a frozen replica is woken for it, as by [`Replica::invoke`]. Watches keep no
-    /// replica awake, and end when it freezes.
+    /// Subscribes to a read, to get a new response whenever its result changes. A frozen replica is
+    /// woken as for [`Replica::invoke`]. Watches do not keep a replica awake, and end when it
+    /// freezes.
     pub async fn watch_read(&self, request: Request) -> Result<Watched, InvokeError> {
         let (answers, watched) = oneshot::channel();
         self.shared.commands.send(Command::Watch { request, answers }).await.map_err(|_| InvokeError::NotTaken)?;
         watched.await.map_err(|_| InvokeError::NotTaken)
     }
 
-    /// Has it answer a reading request if it is awake, without keeping it awake: for those who watch. `None` if it is
-    /// frozen or has ended.
+    /// Sends a read request without waking the replica or keeping it awake, for monitoring. Returns
+    /// `None` if the replica is frozen or has stopped.
     pub async fn peek(&self, request: Request) -> Option<Response> {
         let (answer, answered) = oneshot::channel();
         self.shared.commands.send(Command::Peek { request, answer }).await.ok()?;
         answered.await.ok()
     }
 
-    /// Wakes it, or keeps it awake, until this time in milliseconds since 1970; it has been carried out when this
-    /// returns. `false` if the replica has ended.
+    /// Wakes the replica or keeps it awake until `until_ms`, in milliseconds since the Unix epoch.
+    /// Completes once the replica is awake, or returns `false` if it has stopped.
     pub async fn wake(&self, until_ms: u64) -> bool {
         self.command(|done| Command::Wake { until_ms, done }).await
     }
 
-    /// Has a replica with [`Lease::Granted`] be awake for this period; it has been woken when this returns. A period that
-    /// lasts is prolonged, never shortened, and not ended by quiet before the end of one that was granted without.
-    /// `false` if the replica has ended.
+    /// Grants an awake period to a replica with [`Lease::Granted`]. Completes once the replica is
+    /// awake, or returns `false` if it has stopped.
+    ///
+    /// The current period may be extended but is never shortened. Idleness does not end it before
+    /// the end of a grant that has no idle timeout.
     pub async fn grant(&self, grant: Grant) -> bool {
         self.command(|done| Command::Grant { grant, done }).await
     }
 
-    /// Hands in bodies of frames that a host took from the broker by itself, in place of the replica's link. Returns when
-    /// the replica is done with them (`effects.done-with`), so that the broker may forget them. `false` if it is frozen,
-    /// or was before that, or has ended: they are to be handed in again, to whichever replica.
+    /// Injects frames that the host received from the broker outside the replica's own connection.
+    ///
+    /// Returns `true` once the replica is done with them (`effects.done-with`), so that they can be
+    /// acknowledged. Returns `false` if it freezes or stops first; the frames must then be
+    /// delivered again, to any replica.
     pub async fn deliver(&self, bodies: Vec<Bytes>) -> bool {
         self.command(|done| Command::Deliver { bodies, done }).await
     }
 
-    /// Freezes it: its frames are settled, its inbox stays. A standing replica wakes only with the next invocation or
-    /// [`Replica::wake`]. What a broker that is away does not take within 2 s goes out after the thaw. `false` if the replica
-    /// has ended.
+    /// Flushes the replica's frames and freezes it, keeping its inbox. Returns `false` if the
+    /// replica has stopped.
+    ///
+    /// An always-awake replica then stays frozen until the next request or [`Replica::wake`]. If
+    /// the broker makes no progress for 2 s, the remaining writes are sent after the replica wakes.
     pub async fn suspend(&self) -> bool {
         self.suspend_within(drive::SETTLE_MAX).await
     }
 
-    /// The same, with another patience: the freeze waits for the broker until all writes are sent, or the broker has taken
-    /// none for so long. Any command but [`Replica::peek`] ends the wait.
+    /// Like `suspend`, but waits until all writes are confirmed or the broker has made no progress
+    /// for `timeout`. Any command except [`Replica::peek`] cuts the wait short.
     pub async fn suspend_within(&self, patience: Duration) -> bool {
         self.command(|done| Command::Suspend { patience, done }).await
     }
 
-    /// Lets it say farewell and end, with its inbox. The broker is waited for as [`Replica::leave_within`] does, with
-    /// [`LEAVE_PATIENCE`]. `false` if it had ended before.
+    /// Shuts the replica down gracefully and deletes its inbox, like [`Replica::leave_within`] with
+    /// [`LEAVE_PATIENCE`]. Returns `false` if it had already stopped.
     pub async fn leave(&self) -> bool {
         self.leave_within(LEAVE_PATIENCE).await
     }
 
-    /// The same, with another patience: it ends once all writes that it has accepted are sent, or the broker has taken none
-    /// for so long; [`Report::unsent_writes`] tells how many were not. One that has nothing to send does not wait for a
-    /// broker that is away.
+    /// Shuts the replica down once all its writes are confirmed or the broker has made no progress
+    /// for `timeout`. [`Report::unsent_writes`] then holds the number of unconfirmed writes. A
+    /// replica with nothing to send does not wait for an unreachable broker.
     pub async fn leave_within(&self, patience: Duration) -> bool {
         self.command(|done| Command::Leave { patience, done }).await
     }
 
-    /// Ends it without notice, wherever it is: what it was doing is not done. Its inbox stays until the retention.
+    /// Stops the replica immediately, without flushing writes or notifying peers. Its inbox remains
+    /// until the retention expires.
     pub fn kill(&self) {
         self.shared.task.abort();
     }
 
-    /// Waits until it has ended, and tells how.
+    /// Waits until the replica has stopped, and returns the reason.
     pub async fn ended(&self) -> Ended {
         let mut report = self.news();
         loop {
@@ -243,7 +258,7 @@ impl Replica {
                 return ended.clone();
             }
             if report.changed().await.is_err() {
-                // The task is gone; what it said last is what it leaves.
+                // The event loop is gone, so its last report is final.
                 return match &report.borrow().phase {
                     Phase::Ended(ended) => ended.clone(),
                     Phase::Awake { .. } | Phase::Frozen => Ended::Killed,
@@ -257,7 +272,8 @@ impl Replica {
         self.shared.commands.send(command(done)).await.is_ok() && carried_out.await.is_ok()
     }
 
-    /// Waits until it has nothing left to do, or this long; whether it had.
+    /// Waits up to `within` for the replica to have no pending work, and returns whether it became
+    /// idle.
     pub async fn quiet(&self, within: Duration) -> bool {
         let mut report = self.watch();
         let quiet = report.wait_for(|report| report.quiet && report.unsettled == 0);

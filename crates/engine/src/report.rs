@@ -1,4 +1,4 @@
-//! What can be told of a replica without calling it.
+//! The status of a running replica, available without calling the component.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,31 +7,31 @@ use crate::broker::BrokerError;
 use crate::checkpoint::VaultError;
 use crate::lost::Lost;
 
-/// Where a replica is in its life.
+/// The lifecycle phase of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Phase {
-    /// It receives, ticks and answers; it has announced to be awake until this time, in milliseconds since 1970.
+    /// The replica is processing messages, ticks and requests.
     Awake {
-        /// Until when.
+        /// Announced end of the awake period, in milliseconds since the Unix epoch.
         until_ms: u64,
     },
-    /// Nothing of it runs.
+    /// The replica is suspended and does no work.
     #[default]
     Frozen,
-    /// It has ended.
+    /// The replica has stopped permanently.
     Ended(Ended),
 }
 
-/// How a replica ended.
+/// The reason why a replica stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// By [`crate::Replica::kill`], or with the process's runtime.
+    /// It was stopped by [`crate::Replica::kill`] or by the shutdown of the tokio runtime.
     Killed,
-    /// By [`crate::Replica::leave`].
+    /// It left the cluster gracefully through [`crate::Replica::leave`].
     Left,
-    /// Its instance is lost.
+    /// Its component instance failed.
     Lost(Lost),
-    /// The broker refused it when it was started, or another replica took its name.
+    /// The broker rejected it at startup, or another replica took over its name.
     Refused(BrokerError),
 }
 
@@ -46,50 +46,52 @@ impl fmt::Display for Ended {
     }
 }
 
-/// What can be told of a replica without calling it.
+/// A snapshot of a replica's status, maintained by its event loop.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Where it is in its life.
+    /// The current lifecycle phase.
     pub phase: Phase,
-    /// Whether it said, when it was last called, that it has nothing left to do.
+    /// Whether the component reported no pending work in its most recent call.
     pub quiet: bool,
-    /// How many of its frames the broker has not settled.
+    /// Number of frames whose publish outcome is still unknown.
     pub unsettled: usize,
-    /// How many invocations and deliveries wait in it for their answers.
+    /// Number of requests and injected deliveries that are waiting for a response.
     pub invocations: usize,
-    /// How often it has begun an awake period.
+    /// Number of awake periods started so far.
     pub wakes: u64,
-    /// Whether it has a link to the broker. Without one it answers reads, and writes wait for their confirmation.
+    /// Whether the replica is connected to the broker. While disconnected, it serves reads, and
+    /// writes wait for their confirmation.
     pub connected: bool,
-    /// Why it has none, if that is not because it is frozen: what the broker or the system said last. It is tried again, whatever
-    /// it is, since a replica that once had a link may hold what nobody else has.
+    /// The last connection error while the replica is disconnected. It retries after any error,
+    /// because it may hold data that no other replica has.
     pub unlinked: Option<String>,
-    /// Why the broker takes no messages, while it does not although there is a link: it is short of memory, say. Writes wait
-    /// for their confirmation until it takes some again. Up to 2 s old.
+    /// The reason why the broker is blocking publishers, such as a memory alarm. Writes wait for
+    /// their confirmation meanwhile. The value is up to 2 s old.
     pub blocked: Option<String>,
-    /// Whether it is awake and has all of the database that it heard of: it serves others who lack some
-    /// (`effects.serve-anyone`, which a component sets exactly then), or did so until it began to freeze.
+    /// Whether the replica is awake and has finished bootstrapping, so that it serves bootstrapping
+    /// peers (`effects.serve-anyone`). It stays set while the replica is suspending.
     pub complete: bool,
-    /// How often it was found to have been stopped with its process for more than 2 s (SIGSTOP, a machine that slept).
-    /// Stops of less than 4 s may go unnoticed.
+    /// Number of detected process pauses longer than 2 s, such as SIGSTOP or system sleep. Pauses
+    /// shorter than 4 s may go unnoticed.
     pub freeze_gaps: u64,
-    /// The longest of them, in milliseconds.
+    /// Length of the longest detected process pause in milliseconds.
     pub freeze_gap_ms_max: u64,
-    /// How often its vault could not be read or written, or gave a part that is broken.
+    /// Number of checkpoint store failures and corrupt parts so far.
     pub vault_errors: u64,
-    /// What was wrong the last time, for people; it names the path or the part.
+    /// The most recent checkpoint store error, including the affected path or part.
     pub vault_error: Option<String>,
-    /// To how many bytes the broker has cut its log, if that is less than half of what it is to hold: some of the database may be gone
-    /// with the beginning. Known once the log was read.
+    /// Size of the broker log in bytes, if the broker trimmed it to less than half of its
+    /// configured size, which may have lost data. Set only after the log has been read.
     pub log_cut_at: Option<u64>,
-    /// How many writes that it has accepted are not with the broker. Counted only while it freezes or leaves, and left as it
-    /// was then: of a replica that has left, that many were not sent.
+    /// Number of accepted writes that the broker has not confirmed. It is updated only while the
+    /// replica freezes or leaves, so after leaving it is the number of writes never confirmed.
     pub unsent_writes: usize,
-    /// Whether its vault had all of its state when it last froze or left. Without a vault it never has.
+    /// Whether the checkpoint held the whole state when the replica last froze or left. Always
+    /// `false` without a checkpoint store.
     pub stored_whole: bool,
-    /// What of the stored state could not be taken in when it was loaded last, or not be merged. It was left where it is.
+    /// Errors for stored data that could not be loaded or compacted. That data was left in place.
     pub unread: Arc<[VaultError]>,
-    /// What became of the last attempt to store its state; none before the first. After a failure, what was written since
-    /// the last success is in memory alone, here and at its peers.
+    /// The result of the last save, or `None` before the first. After a failure, writes since the
+    /// last successful save exist only in the memory of this replica and its peers.
     pub stored: Option<Result<(), VaultError>>,
 }

@@ -1,4 +1,4 @@
-//! Compiles the component once, or maps what was compiled ahead of time, and makes any number of instances of it.
+//! Compiles the replica component, or loads precompiled code, and creates instances of it.
 
 use std::fmt;
 use std::path::Path;
@@ -23,7 +23,7 @@ use crate::stopwatch::Ticker;
 use crate::target::Target;
 use crate::world::{SystemWorld, World};
 
-/// A compiled component, and room for its instances. Cheap to clone: clones are the same runtime.
+/// A compiled component with a pool of instance slots. Clones are cheap and share the same pool.
 #[derive(Clone)]
 pub struct Runtime {
     shared: Arc<Shared>,
@@ -46,9 +46,9 @@ impl fmt::Debug for Runtime {
 }
 
 impl Runtime {
-    /// Compiles a component, which takes seconds on a small machine. The machine code stays in the user's folder for caches
-    /// (`$XDG_CACHE_HOME/dayfly`, `~/.cache/dayfly`), where the next start finds it. [`Runtime::precompile`] makes it for
-    /// hosts without a compiler.
+    /// Compiles a component, which takes seconds on a small machine. The machine code is cached for
+    /// later starts in `$XDG_CACHE_HOME/dayfly` or `~/.cache/dayfly`. For hosts without a compiler,
+    /// use [`Runtime::precompile`].
     #[cfg(feature = "compiler")]
     pub fn new(component: &[u8], limits: Limits) -> Result<Self, RuntimeError> {
         limits.check()?;
@@ -62,9 +62,10 @@ impl Runtime {
         Self::assemble(engine, &compiled, hash, limits)
     }
 
-    /// Compiles a component to an artefact for [`Runtime::map`] with the same limits, on a processor of this target.
-    /// Other limits do as long as they lay memories out alike: as many instances as fit 64 TiB with 4 GiB each, or the
-    /// same `memory_bytes`.
+    /// Compiles a component for `target`, to be loaded later with [`Runtime::map`].
+    ///
+    /// The limits used for loading must result in the same memory layout: either both instance
+    /// counts fit in 64 TiB at 4 GiB each, or neither does and `memory_bytes` is equal.
     #[cfg(feature = "compiler")]
     pub fn precompile(component: &[u8], limits: Limits, target: Target) -> Result<Artefact, RuntimeError> {
         limits.check()?;
@@ -75,25 +76,25 @@ impl Runtime {
         Ok(Artefact { component_hash: crate::artefact::hash_hex(component), code })
     }
 
-    /// Maps what [`Artefact::write`] left in this folder; takes less than a millisecond, and needs no compiler. Pages of
-    /// the code are read from the file when they are first used.
+    /// Memory-maps a precompiled component written by [`Artefact::write`]. This takes less than a
+    /// millisecond and needs no compiler. Code pages are read from the file on first use.
     ///
     /// # Safety
     ///
-    /// An artefact is machine code and runs as such: it must come from [`Runtime::precompile`], unchanged. Whether
-    /// version, configuration and the processor fit it is checked; what it does is not. Nor may anybody write to the
-    /// file as long as the runtime or an instance is there, since the code that runs would change; to replace the file
-    /// by another, as [`Artefact::write`] does, is harmless.
+    /// The file is executed as native code, so it must be the unmodified output of
+    /// [`Runtime::precompile`]. Its version, configuration and CPU requirements are checked, but
+    /// its code is not. The file must not be modified while the runtime or any instance exists.
+    /// Replacing it by a rename, as [`Artefact::write`] does, is safe.
     ///
     /// # Errors
-    /// [`RuntimeError::Artefact`]: a file is missing, broken, or made for something else.
+    /// Returns [`RuntimeError::Artefact`] if a file is missing, corrupt or incompatible.
     pub unsafe fn map(folder: &Path, limits: Limits) -> Result<Self, RuntimeError> {
         limits.check()?;
         let refuse =
             |file: &str, reason: String| RuntimeError::Artefact(format!("{}: {reason}", folder.join(file).display()));
         let hash = Artefact::hash_in(folder).map_err(|error| refuse(HASH_FILE, error.to_string()))?;
         let engine = limits.engine()?;
-        // SAFETY: the caller vouches for the file.
+        // SAFETY: the caller guarantees that the file is unmodified output of `precompile`.
         let compiled = unsafe { Component::deserialize_file(&engine, folder.join(CODE_FILE)) }.map_err(|error| {
             let reason = format!(
                 "the file is corrupt, or was compiled by another version, for another CPU, or for a memory layout \
@@ -120,20 +121,21 @@ impl Runtime {
         Ok(Self { shared, keys: Arc::default(), key_limits: KeyLimits::default() })
     }
 
-    /// The SHA-256 of the component's bytes as 64 hex digits; belongs into `config.component-hash`.
+    /// Returns the SHA-256 of the component as 64 hex digits, for use as `config.component-hash`.
     pub fn component_hash(&self) -> &str {
         &self.shared.component_hash
     }
 
-    /// The same runtime, whose instances have these keys. An error says what is wrong with them.
+    /// Returns a copy of the runtime whose instances use these keys, or an error message if the
+    /// keys are invalid.
     pub fn with_keys(&self, keys: Keys) -> Result<Self, String> {
         let runtime = Self { keys: Arc::new(keys), ..self.clone() };
         runtime.instantiate(SystemWorld).map_err(|lost| lost.detail)?;
         Ok(runtime)
     }
 
-    /// The same runtime, whose instances have these limits for idempotency keys. Limits that are
-    /// out of bounds make [`Self::instantiate`] fail.
+    /// Returns the runtime with these limits for idempotency keys. Limits that are out of bounds
+    /// make [`Self::instantiate`] fail.
     pub fn with_key_limits(self, key_limits: KeyLimits) -> Self {
         Self { key_limits, ..self }
     }
@@ -142,12 +144,13 @@ impl Runtime {
         &self.keys
     }
 
-    /// What instances may use.
+    /// Returns the resource limits of the instances.
     pub fn limits(&self) -> Limits {
         self.shared.limits
     }
 
-    /// Makes an instance that sees this world. It fails where all [`Limits::instances`] are in use.
+    /// Creates an instance that gets its time and randomness from `world`. Fails if all
+    /// [`Limits::instances`] slots are in use.
     pub fn instantiate(&self, world: impl World + 'static) -> Result<Instance, Lost> {
         self.shared.ticker.check();
         let mut instance = Instance::new(&self.shared.engine, &self.shared.pre, self.shared.limits, Box::new(world))?;

@@ -1,23 +1,23 @@
-//! Why a component cannot be run here.
+//! The error type for compiling or loading the replica component.
 
-/// Why there is no runtime.
+/// The reason why a runtime could not be created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RuntimeError {
-    /// The limits are out of bounds: the text says which.
+    /// A limit is out of bounds. The message names the limit.
     #[error("{0}")]
     Limits(&'static str),
-    /// The machine cannot give what the limits ask for, or has no such processor.
+    /// This machine cannot provide the requested limits, or the target CPU is not supported.
     #[error("cannot create a WebAssembly engine with these limits on this machine: {0}")]
     Engine(String),
-    /// These bytes are no component that can be compiled.
+    /// The bytes are not a valid WebAssembly component.
     #[error("cannot compile the WebAssembly component: {0}")]
     Compile(String),
-    /// It is a component, but not one of the world `dayfly:replica/replica`, or it imports more than clock and
-    /// randomness.
+    /// The component does not implement the world `dayfly:replica/replica`, or imports more than
+    /// the clock and randomness.
     #[error("not a replica component: {0}")]
     Contract(String),
-    /// The artefact is missing or broken, or was made by another version, for another processor or with other limits:
-    /// make it anew.
+    /// The precompiled component is missing, corrupt, or built for another version, CPU or memory
+    /// layout. Precompile it again.
     #[error("the precompiled component cannot be used: {0}")]
     Artefact(String),
 }

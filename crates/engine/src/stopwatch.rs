@@ -1,4 +1,5 @@
-//! Stops guests that do not return: a thread that moves the engine's epoch on, and the processor time of a thread.
+//! Support for call time limits: a thread that increments wasmtime's epoch, and access to a
+//! thread's CPU time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,10 +8,10 @@ use std::time::Duration;
 
 use wasmtime::Engine;
 
-/// How often the epoch moves on: the precision of a call's deadline.
+/// Interval between epoch increments, which is the resolution of call deadlines.
 pub(crate) const TICK: Duration = Duration::from_millis(50);
 
-/// The thread that moves an engine's epoch on, until this is dropped.
+/// A background thread that increments an engine's epoch until this value is dropped.
 pub(crate) struct Ticker {
     over: Arc<AtomicBool>,
     thread: thread::JoinHandle<()>,
@@ -29,14 +30,15 @@ impl Ticker {
                 }
             })
         };
-        // No thread, no bound on a guest: nothing may run then.
-        let thread = thread.expect("the system gives a thread for the epoch");
+        // Without this thread, time limits would not be enforced, so it is not safe to continue.
+        let thread = thread.expect("failed to spawn the epoch thread");
         Self { over, thread }
     }
 
-    /// Panics if the thread is gone, which only a bug of ours can bring about: without it a guest could run forever.
+    /// Panics if the epoch thread has exited, since a guest could then run forever. Only a bug can
+    /// cause this.
     pub(crate) fn check(&self) {
-        assert!(!self.thread.is_finished(), "the epoch no longer moves");
+        assert!(!self.thread.is_finished(), "the epoch thread has exited");
     }
 }
 
@@ -46,7 +48,7 @@ impl Drop for Ticker {
     }
 }
 
-/// The processor time that the calling thread has had; none where the system does not tell.
+/// Returns the CPU time used by the calling thread, or `None` if the platform does not report it.
 pub(crate) fn thread_time() -> Option<Duration> {
     #[cfg(unix)]
     return rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().ok();

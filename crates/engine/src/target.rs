@@ -1,24 +1,25 @@
-//! The processors that a component can be compiled for.
+//! The CPU targets that the replica component can be compiled for.
 
 use wasmtime::Config;
 
 use crate::runtime_error::RuntimeError;
 
-/// A kind of processor, with Linux.
+/// The CPU for which a component is compiled. The cross-compilation targets assume Linux.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// The processor of this machine, with all that it can do: the code may fit no other.
+    /// This machine's CPU with all its features. The code may not run on other machines.
     Host,
-    /// Any x86-64 with AVX2, and so with what came before AVX2. That is what AWS documents of Lambda's
-    /// ("Using AVX2 vectorization in Lambda"). The rest of x86-64-v3 (FMA, BMI, LZCNT) is likely there and not
-    /// documented, so it is not used.
+    /// Any x86-64 CPU with AVX2 and its predecessors, which is what AWS documents for Lambda
+    /// ("Using AVX2 vectorization in Lambda"). The rest of x86-64-v3 (FMA, BMI, LZCNT) is not
+    /// documented there, so it is not used.
     X86_64,
-    /// Any 64-bit ARM, without extensions: AWS names Graviton2 (Armv8.2), but what it has beyond the base (atomics in one
-    /// instruction, above all) a component of one thread has no use for. Needs the cargo feature `compiler-arm64`.
+    /// Any 64-bit ARM CPU, without extensions. AWS uses Graviton2 (Armv8.2), but its additions,
+    /// mainly atomic instructions, do not help a single-threaded component. Requires the cargo
+    /// feature `compiler-arm64`.
     Arm64,
 }
 
-/// Cranelift's names of AVX2, and of all that any processor with AVX2 has.
+/// Cranelift's flags for AVX2 and for the extensions that every AVX2 CPU supports.
 const AVX2_AND_BEFORE: [&str; 7] =
     ["has_sse3", "has_ssse3", "has_sse41", "has_sse42", "has_popcnt", "has_avx", "has_avx2"];
 
@@ -27,13 +28,14 @@ impl Target {
     pub(crate) fn apply(self, config: &mut Config) -> Result<(), RuntimeError> {
         let unknown = |error: wasmtime::Error| RuntimeError::Engine(format!("{error:#}"));
         match self {
-            // Without a target, the compiler finds out what this processor can do.
+            // Without an explicit target, Cranelift detects the features of this CPU.
             Self::Host => {}
             Self::X86_64 => {
                 config.target("x86_64-unknown-linux-gnu").map_err(unknown)?;
                 for flag in AVX2_AND_BEFORE {
-                    // SAFETY: each is an extension of the instruction set, nothing that changes what code means. Where
-                    // the processor lacks one, loading is refused: the artefact tells which it was made for.
+                    // SAFETY: these flags only enable instruction set extensions and do not change
+                    // semantics. The compiled code records them, and loading it fails on a CPU that
+                    // lacks one.
                     unsafe { config.cranelift_flag_enable(flag) };
                 }
             }

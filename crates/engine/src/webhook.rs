@@ -1,4 +1,4 @@
-//! Makes the calls of triggers (`wit/calls.wit`).
+//! A blocking HTTP client for the webhook calls of triggers (`wit/calls.wit`).
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -9,13 +9,14 @@ use ureq::Agent;
 use ureq::http::Uri;
 use ureq::http::request::Builder;
 
-/// How long a call may take, from looking up the name to the head of the answer.
+/// Timeout of a call, from the DNS lookup to the end of the response headers.
 const CALL_MAX: Duration = Duration::from_secs(10);
-/// How long that head may be. The body is never read.
+/// Maximum size of the response headers. The body is never read.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 const MALFORMED: &str = "the URL or a header is malformed";
 
-/// What lets a replica call the hosts of the setting `trigger-hosts`.
+/// Returns the webhook configuration that lets a replica call `hosts`, the value of the
+/// `trigger-hosts` setting.
 pub fn calls(hosts: String) -> Calls {
     Calls { hosts, post }
 }
@@ -23,7 +24,7 @@ pub fn calls(hosts: String) -> Calls {
 fn post(call: &Call) -> Result<CallReply, String> {
     let uri: Uri = call.url.parse().map_err(|_| MALFORMED)?;
     let outcome = send(call, &uri);
-    // Path, query and headers may be secret.
+    // Log only the host, because the path, query and headers may contain secrets.
     let host = uri.host().unwrap_or_default();
     match &outcome {
         Ok(reply) if reply.status < 400 => tracing::debug!(host, status = reply.status, "trigger call"),
@@ -44,7 +45,7 @@ fn send(call: &Call, uri: &Uri) -> Result<CallReply, String> {
     let request = request.body(&call.body[..]).map_err(|_| MALFORMED)?;
     let response = agent(uri).run(request).map_err(|error| match error {
         ureq::Error::Timeout(_) => format!("no response within {} s", CALL_MAX.as_secs()),
-        // Their texts may quote the URL.
+        // Replace these messages, because they may quote a URL that contains secrets.
         ureq::Error::BadUri(_) | ureq::Error::Http(_) => MALFORMED.to_owned(),
         error => format!("no response: {error}"),
     })?;
@@ -52,7 +53,8 @@ fn send(call: &Call, uri: &Uri) -> Result<CallReply, String> {
     Ok(CallReply { status: response.status().as_u16(), location: location.map(str::to_owned) })
 }
 
-/// A client for one call: they are seldom, and a connection that is kept would not outlast a freeze.
+/// Creates a client for a single call. Calls are rare, and a pooled connection would not survive a
+/// freeze.
 fn agent(uri: &Uri) -> Agent {
     let config = Agent::config_builder()
         .http_status_as_error(false)
@@ -62,6 +64,6 @@ fn agent(uri: &Uri) -> Agent {
         .user_agent("dayfly");
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let is_local = host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
-    // Others go by the proxy of the environment, as requests to an object store do.
+    // Bypass the environment's proxy for loopback hosts only, as the object store client does.
     if is_local { config.proxy(None) } else { config }.build().into()
 }

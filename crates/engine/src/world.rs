@@ -1,4 +1,5 @@
-//! All that a replica can learn from outside its calls: the wall clock and randomness. A simulation gives it both.
+//! The wall clock and randomness, which are a replica's only inputs besides its calls. Simulations
+//! replace both to make it deterministic.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,16 +8,17 @@ pub use dayfly_host::Rng as Chance;
 pub(crate) use dayfly_host::clock::system_now;
 pub use dayfly_host::clock::system_now_ms;
 
-/// What an instance sees of the world. One instance has one world of its own: two that share the state of a random
-/// generator would make the same names and writers.
+/// The source of time and randomness for one instance. Instances must not share an RNG sequence, or
+/// they would generate the same names and writer ids.
 pub trait World: Send {
-    /// Wall-clock time in milliseconds since 1970-01-01 UTC. It may jump, in both directions.
+    /// Returns the wall-clock time in milliseconds since the Unix epoch. It may jump in either
+    /// direction.
     fn now_ms(&mut self) -> u64;
-    /// 64 fresh random bits.
+    /// Returns 64 random bits.
     fn random_u64(&mut self) -> u64;
 }
 
-/// The real clock and the system's randomness.
+/// The system clock and the operating system's RNG.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemWorld;
 
@@ -26,38 +28,38 @@ impl World for SystemWorld {
     }
 
     fn random_u64(&mut self) -> u64 {
-        // There is no going on without randomness: names and writers would collide.
-        getrandom::u64().expect("the system gives random bytes")
+        // Failure is fatal, because replica names and writer ids would collide without randomness.
+        getrandom::u64().expect("the operating system's RNG failed")
     }
 }
 
-/// A clock that stands still until it is moved. Copies share the time.
+/// A clock that only changes when it is set or advanced. Clones share the same time.
 #[derive(Clone, Debug, Default)]
 pub struct VirtualClock(Arc<AtomicU64>);
 
 impl VirtualClock {
-    /// A clock that shows this time, in milliseconds since 1970-01-01 UTC.
+    /// Creates a clock set to `now_ms`, in milliseconds since the Unix epoch.
     pub fn at_ms(now_ms: u64) -> Self {
         Self(Arc::new(AtomicU64::new(now_ms)))
     }
 
-    /// The time it shows, in milliseconds.
+    /// Returns the current virtual time in milliseconds.
     pub fn now_ms(&self) -> u64 {
         self.0.load(Ordering::SeqCst)
     }
 
-    /// Makes it show another time, in milliseconds, earlier or later.
+    /// Sets the time in milliseconds, which may move the clock backwards.
     pub fn set_ms(&self, now_ms: u64) {
         self.0.store(now_ms, Ordering::SeqCst);
     }
 
-    /// Moves it on by so many milliseconds.
+    /// Advances the clock by `by_ms` milliseconds.
     pub fn advance_ms(&self, by_ms: u64) {
         self.0.fetch_add(by_ms, Ordering::SeqCst);
     }
 }
 
-/// A virtual clock and randomness from a seed: all that a replica in it does follows from the calls it gets.
+/// A virtual clock and a seeded RNG, which make a replica's behaviour depend only on its calls.
 #[derive(Clone, Debug)]
 pub struct VirtualWorld {
     clock: VirtualClock,
@@ -65,7 +67,8 @@ pub struct VirtualWorld {
 }
 
 impl VirtualWorld {
-    /// A world with this clock. Instances of one simulation share the clock and differ in the seed.
+    /// Creates a virtual world. Instances in one simulation should share the clock and use
+    /// different seeds.
     pub fn new(clock: VirtualClock, seed: u64) -> Self {
         Self { clock, chance: Chance::new(seed) }
     }

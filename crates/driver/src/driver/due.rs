@@ -1,4 +1,4 @@
-//! When something is due by time alone.
+//! Computes when the driver next needs to run if no event arrives.
 
 use std::time::Duration;
 
@@ -7,7 +7,8 @@ use crate::host::{Host, Now};
 use crate::policy::Lease;
 
 impl<H: Host> Driver<H> {
-    /// When the next turn is due if nothing happens before, as the steady clock shows it; none: not by time alone.
+    /// Returns the time on the monotonic clock at which the host must call `next` again, or `None`
+    /// if only an event can create more work.
     pub fn due(&self, now: Now) -> Option<Duration> {
         if self.has_something(now) {
             return Some(now.steady);
@@ -34,7 +35,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// There is something to do at once.
+    /// Returns whether any work can be done immediately.
     fn has_something(&self, now: Now) -> bool {
         let has_news =
             !self.receipts.is_empty() || !self.looks.is_empty() || (self.is_linked() && self.frames.has_stale());
@@ -66,12 +67,12 @@ impl<H: Host> Driver<H> {
         self.catch_up.as_ref().is_none_or(|catch_up| catch_up.left == 0 || is_over(catch_up))
     }
 
-    /// When the component is to be ticked; none: it did not ask for it.
+    /// Returns the time of the next tick, or `None` if the component has not requested one.
     fn tick_at(&self, now: Now) -> Option<Duration> {
         Some((now.steady + self.next_tick?.saturating_sub(now.wall)).max(self.tick_after))
     }
 
-    /// When the lease is to be renewed, or the awake period to end.
+    /// Returns the time at which the awake period must be renewed or ended.
     pub(super) fn period_end(&self, now: Now) -> Option<Duration> {
         let until = self.awake_until?;
         let at = |wall: Duration| now.steady + wall.saturating_sub(now.wall);
@@ -84,7 +85,8 @@ impl<H: Host> Driver<H> {
         })
     }
 
-    /// When it will have been quiet for so long that the awake period ends, if nothing comes until then.
+    /// Returns the time at which the idle timeout ends the awake period, or `None` if the replica
+    /// is busy or has no idle timeout.
     fn quiet_at(&self, now: Now) -> Option<Duration> {
         let quiet = match self.policy.lease {
             Lease::Standing { .. } => None,

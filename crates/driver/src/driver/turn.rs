@@ -1,4 +1,5 @@
-//! A turn: all that there is to do now, step by step. [`Driver::STEPS`] is their order.
+//! Produces the host's tasks. A *turn* is one pass over all work that is currently possible, in the
+//! order of [`Driver::STEPS`].
 
 use std::time::Duration;
 
@@ -7,22 +8,22 @@ use crate::host::{Host, Now, Verdict};
 use crate::policy::Lease;
 use crate::task::{Action, Task};
 
-/// No awake period is longer: the component cuts what it announces.
+/// Maximum length of an awake period. The component applies the same cap to its announcements.
 const AWAKE_MAX: Duration = Duration::from_secs(3_600);
 
-/// What a step of a turn comes to.
+/// The result of one step of a turn.
 enum Outcome<H: Host> {
-    /// There is nothing to do, or no more.
+    /// Proceed to the next step.
     Next,
-    /// This, and perhaps more of it.
+    /// Run the task, then repeat this step.
     More(Task<H>),
-    /// This, and then the next step.
+    /// Run the task, then proceed to the next step.
     Once(Task<H>),
-    /// This, and then the turn is over.
+    /// Run the task, then end the turn.
     Last(Task<H>),
-    /// The turn is over.
+    /// End the turn.
     Over,
-    /// The turn begins anew.
+    /// Restart the turn from the first step.
     Anew,
 }
 
@@ -56,7 +57,8 @@ impl<H: Host> Driver<H> {
         Self::renew_or_end,
     ];
 
-    /// The next thing to do; none, if the turn is over. Then the host waits until something happens, or [`Driver::due`].
+    /// Returns the next task, or `None` when the turn is over. The host then waits for an event or
+    /// until [`Driver::due`].
     pub fn next(&mut self, now: Now) -> Option<Task<H>> {
         while let Some(step) = Self::STEPS.get(self.step) {
             match step(self, now) {
@@ -78,7 +80,7 @@ impl<H: Host> Driver<H> {
         None
     }
 
-    /// A frozen replica has no connection.
+    /// Closes the broker connection of a replica that has frozen or left.
     fn disconnect(&mut self, now: Now) -> Outcome<H> {
         if !self.is_frozen() || !std::mem::take(&mut self.is_attached) {
             return Next;
@@ -88,7 +90,7 @@ impl<H: Host> Driver<H> {
         Last(if matches!(self.phase, Phase::Gone) { Task::Retire } else { Task::Disconnect })
     }
 
-    /// A request wakes a frozen replica.
+    /// Wakes a frozen replica if a request is queued.
     fn thaw(&mut self, now: Now) -> Outcome<H> {
         if self.is_frozen() && !self.requests.is_empty() {
             self.wake(None, now);
@@ -107,7 +109,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Begins an awake period once there is a link, or that was waited for long enough.
+    /// Starts an awake period once the broker is connected or the wait for it has timed out.
     fn wake_up(&mut self, now: Now) -> Outcome<H> {
         let Phase::Waking { until, patience } = self.phase else { return Next };
         if !self.is_linked() && now.steady < patience {
@@ -120,21 +122,22 @@ impl<H: Host> Driver<H> {
         Once(self.awake_until(until.unwrap_or(now.wall + span), now))
     }
 
-    /// Announces an awake period, or that it lasts longer.
+    /// Returns the task that announces a new or extended awake period.
     fn awake_until(&mut self, until: Duration, now: Now) -> Task<H> {
         self.is_unannounced = !self.is_linked();
-        // The host has to keep the promise that the component announces.
+        // Apply the component's cap, so that the host freezes by the time that peers were promised.
         self.awake_until = Some(until.min(now.wall + AWAKE_MAX));
         Task::Wake(millis(until))
     }
 
-    /// After a freeze that outlasted the retention the inbox may be gone, and the component has nothing of what is stored.
+    /// Reconnects and reloads the checkpoint after the component has restarted with empty state.
+    /// This happens after a freeze longer than the retention, when the inbox may have expired too.
     fn start_anew(&mut self, now: Now) -> Outcome<H> {
         if std::mem::take(&mut self.is_anew) {
             self.renewing = Some(now.steady + BROKER_WAIT);
             self.forget_link(now.steady);
             self.stop_reading();
-            // It is another incarnation, of which nobody may have heard.
+            // The replica is a new incarnation, which peers may not know about yet.
             self.is_unannounced = true;
             return Last(Task::Disconnect);
         }
@@ -146,7 +149,7 @@ impl<H: Host> Driver<H> {
         Once(Task::Load)
     }
 
-    /// Prolongs an awake period that its host wants longer, or that began while nobody could hear of it.
+    /// Announces the awake period if the host extended it, or if it began while disconnected.
     fn announce(&mut self, now: Now) -> Outcome<H> {
         if !self.is_awake() {
             return Next;
@@ -159,7 +162,8 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Before anything that came over the new link.
+    /// Notifies the component of a reconnection. Runs before any message from the new connection is
+    /// delivered.
     fn report_reconnection(&mut self, _: Now) -> Outcome<H> {
         if self.is_linked() && std::mem::take(&mut self.has_lost_link) { Once(Task::Reconnected) } else { Next }
     }
@@ -232,13 +236,13 @@ impl<H: Host> Driver<H> {
             return Next;
         }
         if self.catch_up.take().is_some() {
-            // What it was woken for comes now.
+            // The request that woke the replica is only served now, so restart the idle timer.
             self.idle_since = now.steady;
         }
         if self.requests.is_empty() {
             return Next;
         }
-        // Each prolongation is announced to everyone, so not every invocation makes one.
+        // Every extension is broadcast, so extend only when less than half of the period remains.
         if let Lease::Invoked { awake_ms, .. } = self.policy.lease {
             let span = Duration::from_millis(awake_ms);
             if self.awake_until.is_none_or(|until| until < now.wall + span / 2) {
@@ -254,7 +258,7 @@ impl<H: Host> Driver<H> {
         if !is_due {
             return Next;
         }
-        // The tick that was asked for is this one.
+        // Clear the tick request, since this tick fulfils it.
         (self.next_tick, self.is_ticking) = (None, true);
         self.parked.note_change();
         Once(Task::Tick)
@@ -276,7 +280,8 @@ impl<H: Host> Driver<H> {
 
     fn read_log(&mut self, _: Now) -> Outcome<H> {
         if !self.wants_log {
-            // Somebody has handed it the database meanwhile.
+            // The component no longer needs the log, for example because a peer has bootstrapped
+            // it.
             self.is_reading_log = false;
         }
         let can_read = self.is_linked() || !self.policy.log_over_link;
@@ -295,7 +300,7 @@ impl<H: Host> Driver<H> {
         Once(Task::Save)
     }
 
-    /// Renews a lease, or ends a period.
+    /// Renews or ends the awake period when it is due, and advances a suspension in progress.
     fn renew_or_end(&mut self, now: Now) -> Outcome<H> {
         match &mut self.phase {
             Phase::Frozen | Phase::Gone | Phase::Waking { .. } => Next,
@@ -327,7 +332,8 @@ impl<H: Host> Driver<H> {
                 }
                 parting.stuck_since.get_or_insert(now.steady);
                 if !parting.is_over(self.link == LinkState::Up, self.frames.are_settled(), now.steady) {
-                    // What comes next may change it.
+                    // The next event may change the number of unconfirmed writes, so count again
+                    // next turn.
                     parting.is_counted = false;
                     return Over;
                 }
@@ -341,14 +347,15 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// An awake period is over.
+    /// Resets the state that belongs to the awake period that has just ended.
     fn let_go(&mut self) {
         self.awake_until = None;
         self.held_until = Duration::ZERO;
         self.prolonged = None;
         self.next_tick = None;
         let unanswered = self.answers.take_all();
-        // One that is gone sends nothing again: who asked it hears from the dropped answer that nobody knows what becomes of the write.
+        // A replica that has left never resends its writes. Dropping their responses signals to the
+        // clients that the outcome is unknown.
         if matches!(self.phase, Phase::Frozen) {
             self.actions.extend(unanswered.map(Action::Unconfirmed));
         }

@@ -1,4 +1,5 @@
-//! Requests that wait for leases, and what the component is told of its links.
+//! Tests of requests parked for counter leases, and of how reconnections are reported to the
+//! component.
 
 use dayfly_amqp::Source;
 
@@ -14,7 +15,7 @@ impl Rig {
         assert_eq!(self.turn().last(), Some(&format!("park {request}")));
     }
 
-    /// What it is asked for once it has a link again.
+    /// Reports a new connection and returns the resulting tasks and actions.
     fn link(&mut self) -> Vec<String> {
         self.driver.linked(0, self.now());
         self.turn()
@@ -125,7 +126,7 @@ fn a_thaw_is_a_reconnection_only_if_the_link_before_it_was_lost() {
     };
     let unlink = |rig: &mut Rig| rig.driver.unlinked(0.0, rig.now());
     assert!(!is_reported(|_| {}, |_| {}));
-    assert!(!is_reported(|_| {}, unlink), "an attempt that fails loses nothing");
+    assert!(!is_reported(|_| {}, unlink), "a failed attempt is not a lost connection");
     assert!(is_reported(unlink, |_| {}));
     assert!(is_reported(|_| {}, |rig| rig.driver.abandoned_link()));
 }

@@ -1,41 +1,43 @@
-//! How a cluster's broker is reached, and what its queues hold.
+//! Configuration of the AMQP connection and of the cluster's queues.
 
 use std::fmt;
 use std::path::PathBuf;
 
 use dayfly_amqp::{Bounds, QueueType, masked};
 
-/// How to reach the broker, and the bounds of the cluster's queues. All replicas of a cluster have to use the same bounds:
-/// the broker refuses who declares a queue with others.
+/// Connection settings and queue size limits. All replicas of a cluster must use the same limits,
+/// because the broker rejects redeclaring a queue with different arguments.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AmqpConfig {
-    /// `amqp://user:password@host:port/vhost`, or `amqps://` for TLS. What is left out is `guest`, `guest`, `localhost`,
-    /// 5672 (5671 for TLS) and `/`. User, password and vhost are percent-encoded.
+    /// `amqp://user:password@host:port/vhost`, or `amqps://` for TLS. The parts default to `guest`,
+    /// `guest`, `localhost`, 5672 (5671 for TLS) and `/`. User, password and vhost must be
+    /// percent-encoded.
     pub url: String,
-    /// The cluster's name: part of all names on the broker.
+    /// The cluster name, which is part of every exchange and queue name.
     pub cluster: String,
-    /// How much an inbox holds, in bytes of bodies; at it, the oldest is dropped, which costs a repair.
+    /// Capacity of an inbox in bytes of message bodies. A full inbox drops its oldest message,
+    /// which repair must then recover.
     pub inbox_bytes: u64,
-    /// How much `anyone` holds, in bytes; at it, publishing fails.
+    /// Capacity of the `anyone` queue in bytes. Publishing fails while the queue is full.
     pub anyone_bytes: u64,
-    /// How much `combiner` holds, in bytes; at it, publishing fails.
+    /// Capacity of the `combiner` queue in bytes. Publishing fails while the queue is full.
     pub combiner_bytes: u64,
-    /// How much the log keeps, in bytes; 0: there is none. As `config.log-bytes` of the replicas. The broker drops whole
-    /// segments, of a sixteenth of it.
+    /// Capacity of the broker log in bytes, or 0 to disable it. Must match the replicas'
+    /// `config.log-bytes`. The broker drops old data in segments of one sixteenth of this size.
     pub log_bytes: u64,
-    /// What all queues but the log are made as. Those that exist keep their type.
+    /// The type of newly created queues, except the log. Existing queues keep their type.
     pub queue_type: QueueType,
-    /// Certificates in PEM to trust besides the well-known roots, for TLS.
+    /// A PEM file of TLS certificates to trust in addition to the well-known roots.
     pub ca_file: Option<PathBuf>,
-    /// How long making a connection may take, and attaching over it, in milliseconds.
+    /// Timeout in milliseconds for connecting, and for attaching a replica to a connection.
     pub connect_ms: u64,
-    /// How often each side shows that it lives, in seconds: the broker gives up a connection that was silent for two of
-    /// these, and hands what it held to others. 0: as often as the broker proposes.
+    /// Heartbeat interval in seconds, or 0 to accept the broker's proposal. After two missed
+    /// intervals, the broker closes the connection and requeues its unacknowledged messages.
     pub heartbeat_s: u16,
 }
 
 impl AmqpConfig {
-    /// The usual bounds, no log.
+    /// Creates a configuration with the default queue limits and no broker log.
     pub fn new(url: impl Into<String>, cluster: impl Into<String>) -> Self {
         let Bounds { inbox_bytes, anyone_bytes, combiner_bytes, log_bytes, queue_type } = Bounds::default();
         Self {
@@ -52,14 +54,14 @@ impl AmqpConfig {
         }
     }
 
-    /// What the queues are declared with.
+    /// Returns the limits used to declare the queues.
     pub(super) fn bounds(&self) -> Bounds {
         let Self { inbox_bytes, anyone_bytes, combiner_bytes, log_bytes, queue_type, .. } = *self;
         Bounds { inbox_bytes, anyone_bytes, combiner_bytes, log_bytes, queue_type }
     }
 }
 
-// By hand: the URL holds a password.
+// Implemented manually to mask the password in the URL.
 impl fmt::Debug for AmqpConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("AmqpConfig")

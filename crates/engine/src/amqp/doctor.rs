@@ -1,4 +1,5 @@
-//! What a cluster has on its broker, whether it may do there what it has to, and how to remove it.
+//! Broker diagnostics: inspects a cluster's queues, checks the user's permissions, and purges the
+//! cluster from the broker.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,51 +22,52 @@ use super::refusal::{Refused, existing_number, is_of_node_down, is_of_other_type
 use super::topology::{ask_for, bind, declare, look_at, table};
 use crate::broker::BrokerError;
 
-/// How long the end of a connection is waited for.
+/// Timeout for closing a connection.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
 
-/// What [`inspect`] found.
+/// The result of [`inspect`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Inspection {
-    /// What the broker calls itself.
+    /// The broker's product name.
     pub product: String,
-    /// Its version.
+    /// The broker's version.
     pub version: String,
-    /// The largest AMQP frame, in bytes. Longer bodies are cut, so it bounds nothing.
+    /// Maximum AMQP frame size in bytes. Larger bodies are split, so this does not limit message
+    /// size.
     pub frame_max: u32,
-    /// How many channels a connection may have; 0: no bound. A link takes one on each of its two, and
-    /// another one for a moment.
+    /// Maximum channels per connection, or 0 for no limit. A replica uses one channel on each of
+    /// its two connections, and briefly a second one.
     pub channel_max: u16,
-    /// The heartbeat agreed on, in seconds; 0: none.
+    /// Negotiated heartbeat interval in seconds, or 0 if heartbeats are disabled.
     pub heartbeat_s: u16,
-    /// What the cluster has there: its exchange, `anyone`, `combiner`, the log. Absent ones are made by the first replica.
-    /// The requested inboxes follow.
+    /// The cluster's exchange, its `anyone`, `combiner` and log queues, and then the requested
+    /// inboxes. The first replica to connect creates any missing shared ones.
     pub found: Vec<Found>,
-    /// What a replica does, and whether this user may.
+    /// The broker operations that a replica needs, and whether this user can perform each.
     pub permissions: Vec<Permission>,
 }
 
-/// A thing of the cluster on the broker.
+/// The state of one of the cluster's exchanges or queues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Found {
-    /// Its name there.
+    /// The name on the broker.
     pub name: String,
-    /// Whether it exists.
+    /// Whether the exchange or queue exists.
     pub exists: bool,
-    /// How many messages wait in it; none for an exchange, or if it does not exist.
+    /// Number of queued messages, or `None` for an exchange or a missing queue.
     pub messages: Option<u32>,
-    /// How many consume it; as before.
+    /// Number of consumers, or `None` for an exchange or a missing queue.
     pub consumers: Option<u32>,
-    /// What is not as it should be.
+    /// The problem detected with the queue, if any.
     pub flaw: Option<Flaw>,
 }
 
-/// What is wrong with a queue that exists.
+/// A problem with an existing queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Flaw {
-    /// The node of the broker that it is on is down. What the broker said.
+    /// The broker node that hosts the queue is down. Holds the broker's error message.
     Down(String),
-    /// It is of another type than the configuration asks for, and works.
+    /// The queue works, but its type differs from the configured one.
     OtherType,
 }
 
@@ -73,27 +75,28 @@ pub enum Flaw {
 /// confirmed writes. This is not a [`Flaw`], because existing hosts match that enum exhaustively.
 pub type FiniteLimits = BTreeMap<String, DeliveryLimit>;
 
-/// Something that a replica has to be able to do.
+/// A broker operation that replicas need, and the result of trying it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permission {
-    /// What, as in "declare a queue".
+    /// A description of the operation, such as "declare a queue".
     pub what: &'static str,
-    /// Why it does not work; none if it does.
+    /// The reason why the operation failed, or `None` if it succeeded.
     pub refused: Option<String>,
 }
 
-/// What [`purge`] removed.
+/// The result of [`purge`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Purged {
-    /// What there was, with the messages that went with it. What was not there is left out.
+    /// The exchanges and queues that existed and were deleted, with their message counts.
     pub removed: Vec<Found>,
 }
 
-/// Looks at the broker, and tries with temporary things what replicas do: with a stream only where there is to be a log, since
-/// not every provider has streams.
+/// Inspects the broker, and tests on temporary queues each operation that replicas need. Streams
+/// are tested only if a broker log is configured, since not every provider supports them.
 ///
 /// # Errors
-/// There is no connection. What does not work over one stands in the [`Inspection`].
+/// Fails if the broker cannot be reached. Failures of individual operations are reported in the
+/// [`Inspection`].
 pub async fn inspect(config: &AmqpConfig) -> Result<Inspection, BrokerError> {
     inspect_with_inboxes(config, &[]).await.map(|(inspection, _)| inspection)
 }
@@ -102,7 +105,7 @@ pub async fn inspect(config: &AmqpConfig) -> Result<Inspection, BrokerError> {
 /// and returns the finite delivery limits.
 ///
 /// # Errors
-/// As for [`inspect`].
+/// Fails if the broker cannot be reached.
 pub async fn inspect_with_inboxes(
     config: &AmqpConfig,
     replicas: &[String],
@@ -110,7 +113,8 @@ pub async fn inspect_with_inboxes(
     let endpoint = Endpoint::new(config)?;
     let greeting = greeting::read(&endpoint).await?;
     let connection = endpoint.connect().await?;
-    // A replica publishes over one connection and consumes over another.
+    // Check that a second connection is allowed, since a replica publishes and consumes on separate
+    // ones.
     close(endpoint.connect().await?).await;
     let names = endpoint.names();
     let look = async {
@@ -134,7 +138,8 @@ pub async fn inspect_with_inboxes(
             }
         }
         let mut permissions = permissions(&connection, names, config.log_bytes > 0).await?;
-        // In a classic queue its own argument takes precedence over a policy.
+        // Only quorum queues need this check: on a classic queue, the `overflow` argument overrides
+        // any policy.
         if config.queue_type == QueueType::Quorum {
             permissions.push(overflow(&connection, names, greeting.unlimited()).await?);
         }
@@ -159,17 +164,18 @@ pub async fn inspect_with_inboxes(
     Ok((inspection, limits))
 }
 
-/// Removes all that the cluster has on the broker, and the inboxes of the replicas named. Replicas that run make
-/// again what they need.
+/// Deletes the cluster's exchange and shared queues, and the inboxes of the named replicas. Running
+/// replicas recreate what they need.
 ///
 /// # Errors
-/// There is no connection, or the user may not. What was removed before that stays removed.
+/// Fails if the broker cannot be reached or the user lacks permission. Earlier deletions are not
+/// undone.
 pub async fn purge(config: &AmqpConfig, inboxes: &[String]) -> Result<Purged, BrokerError> {
     let endpoint = Endpoint::new(config)?;
     let connection = endpoint.connect().await?;
     let names = endpoint.names();
     let mut purged = Purged::default();
-    // The exchange first: nothing more comes into the queues.
+    // Delete the exchange first, so that no more broadcasts reach the queues.
     let removed = in_time(&endpoint, remove_exchange(&connection, &names.everyone)).await?;
     purged.removed.extend(removed);
     let inboxes = inboxes.iter().map(|name| names.inbox(name));
@@ -180,7 +186,7 @@ pub async fn purge(config: &AmqpConfig, inboxes: &[String]) -> Result<Purged, Br
     Ok(purged)
 }
 
-/// A broker that does not answer in time is told of, and not waited for.
+/// Runs a broker operation with the endpoint's timeout.
 async fn in_time<T>(
     endpoint: &Endpoint,
     doing: impl Future<Output = Result<T, BrokerError>>,
@@ -188,7 +194,7 @@ async fn in_time<T>(
     timeout(endpoint.limit(), doing).await.unwrap_or_else(|_| Err(endpoint.too_slow()))
 }
 
-/// Deletes it if it is there, and tells what it was.
+/// Deletes an exchange and returns its previous state, or `None` if it did not exist.
 async fn remove_exchange(connection: &Connection, name: &str) -> Result<Option<Found>, BrokerError> {
     let found = exchange(connection, name).await?;
     if !found.exists {
@@ -199,7 +205,7 @@ async fn remove_exchange(connection: &Connection, name: &str) -> Result<Option<F
     Ok(Some(found))
 }
 
-/// As [`remove_exchange`].
+/// Deletes a queue and returns its previous state, or `None` if it did not exist.
 async fn remove_queue(connection: &Connection, name: &str) -> Result<Option<Found>, BrokerError> {
     let found = queue_as_found(connection, name).await?;
     if !found.exists {
@@ -210,17 +216,18 @@ async fn remove_queue(connection: &Connection, name: &str) -> Result<Option<Foun
     Ok(Some(found))
 }
 
-/// Does something over a channel of its own, since a refusal closes it. There is one at a time: users may have few.
+/// Runs `work` on a fresh channel, since any broker error closes the channel. The channel is closed
+/// afterwards, because the user's channel limit may be low.
 async fn over<T>(connection: &Connection, work: impl AsyncFnOnce(&Channel) -> T) -> Result<T, BrokerError> {
     let channel = connection.create_channel().await.refused(|| "opening a channel".to_owned())?;
     let outcome = work(&channel).await;
-    // After a refusal it is closed already.
+    // Closing fails harmlessly if a broker error has already closed the channel.
     let _ = channel.close(lapin::protocol::constants::REPLY_SUCCESS, "done".into()).await;
     Ok(outcome)
 }
 
 async fn close(connection: Connection) {
-    // It ends with its last handle anyway.
+    // Ignore failures: dropping the last handle closes the connection anyway.
     let _ = timeout(CLOSE_MAX, connection.close(lapin::protocol::constants::REPLY_SUCCESS, "done".into())).await;
 }
 
@@ -233,8 +240,8 @@ async fn exchange(connection: &Connection, name: &str) -> Result<Found, BrokerEr
     Ok(Found { name: name.to_owned(), exists, messages: None, consumers: None, flaw: None })
 }
 
-/// Whether an existing queue is a quorum queue with this limit. AMQP cannot read a queue's
-/// arguments, so this redeclares the queue, which succeeds only if they match.
+/// Returns whether an existing queue is a quorum queue with this delivery limit. AMQP cannot read a
+/// queue's arguments, so this redeclares the queue, which succeeds only if they match.
 async fn has_delivery_limit(connection: &Connection, queue: &Queue, limit: DeliveryLimit) -> Result<bool, BrokerError> {
     Ok(queue.queue_type.is_some() && redeclare(connection, &queue.name, queue.quorum_arguments(limit)).await?.is_ok())
 }
@@ -300,10 +307,10 @@ fn or_absent<T>(looked: Result<T, lapin::Error>, name: &str) -> Result<Option<T>
     }
 }
 
-/// How long a temporary thing lives if it cannot be deleted.
+/// Expiry of temporary queues, in case deleting them fails.
 const TEMPORARY_MS: u64 = 60_000;
 
-/// Does what replicas do, with things of its own.
+/// Tries each broker operation that replicas need, using a temporary queue and exchange.
 async fn permissions(connection: &Connection, names: &Names, logs: bool) -> Result<Vec<Permission>, BrokerError> {
     let random =
         getrandom::u64().map_err(|error| BrokerError::Refused(format!("cannot generate a random number: {error}")))?;
@@ -313,7 +320,7 @@ async fn permissions(connection: &Connection, names: &Names, logs: bool) -> Resu
         let refused = match outcome {
             Ok(()) => None,
             Err(BrokerError::Refused(reason) | BrokerError::Unreachable(reason)) => Some(reason),
-            Err(BrokerError::TakenOver) => unreachable!("it has no inbox"),
+            Err(BrokerError::TakenOver) => unreachable!("the permission check has no inbox to take over"),
         };
         tried.push(Permission { what, refused });
     };
@@ -333,7 +340,7 @@ async fn permissions(connection: &Connection, names: &Names, logs: bool) -> Resu
             over(connection, async |channel: &Channel| declare(channel, &stream, table(&options)).await.map(drop));
         note("declare a stream for the broker log", made.await?);
     }
-    // To delete one that is absent succeeds.
+    // Deleting a missing queue succeeds, so the stream need not have been created.
     for queue in [&stream, &name] {
         let delete =
             async |channel: &Channel| channel.queue_delete(queue.as_str().into(), QueueDeleteOptions::default()).await;
@@ -348,10 +355,12 @@ async fn permissions(connection: &Connection, names: &Names, logs: bool) -> Resu
     Ok(tried)
 }
 
-/// A quorum queue notices that it is full only a few messages later.
+/// Number of messages published to overfill a quorum queue, which enforces its limit a few messages
+/// late.
 const OVERFLOW_MESSAGES: usize = 32;
 
-/// Overfills a temporary inbox, to see whether a policy overrides its `drop-head`.
+/// Overfills a temporary inbox to check whether a broker policy overrides its `drop-head` overflow
+/// setting.
 async fn overflow(connection: &Connection, names: &Names, limit: DeliveryLimit) -> Result<Permission, BrokerError> {
     let random =
         getrandom::u64().map_err(|error| BrokerError::Refused(format!("cannot generate a random number: {error}")))?;

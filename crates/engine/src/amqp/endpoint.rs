@@ -1,4 +1,4 @@
-//! The address and TLS settings of a broker, and connecting to it.
+//! Parses a broker's URL and TLS settings, and opens connections to it.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use super::AmqpConfig;
 use super::refusal;
 use crate::broker::BrokerError;
 
-/// Where the broker is, and who asks.
+/// A validated broker address with its credentials and TLS settings.
 pub(super) struct Endpoint {
     uri: AMQPUri,
-    /// Host and port.
+    /// The broker's `host:port`, for error messages.
     pub(super) address: String,
     certificates: Option<String>,
     cluster: String,
@@ -33,7 +33,7 @@ impl Endpoint {
         };
         let mut uri = read.map_err(|reason| {
             let shown = masked(&config.url);
-            // Some reasons repeat it.
+            // Some parse errors quote the URL, so mask its password there too.
             let reason = reason.replace(&config.url, &shown);
             refuse(format!(
                 "{shown} is not a valid broker URL such as amqp://user:password@host:5672/vhost: {reason}. \
@@ -112,7 +112,7 @@ impl Endpoint {
     }
 }
 
-/// The IPv6 address in brackets after the user, which the parser of AMQP's URLs passes over.
+/// Extracts a bracketed IPv6 host from the URL, which the AMQP URI parser ignores.
 fn literal_v6(url: &str) -> Option<String> {
     let authority = url.split_once("://")?.1.split('/').next()?;
     let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
@@ -131,28 +131,30 @@ mod tests {
         assert!(!format!("{config:?}").contains("secret"));
     }
 
-    /// Passwords of all kinds of characters, by the reader that connections are made with.
+    /// Checks masking with random passwords, using the same URL parser as real connections.
     #[test]
     fn of_a_url_all_but_the_password_is_shown() {
         let mut chance = Chance::new(19);
         for _ in 0..2_000 {
             let password: String = (0..1 + chance.below(12))
-                .map(|_| char::from_u32(1 + chance.below(0x2ff) as u32).expect("no surrogate is so low"))
+                .map(|_| {
+                    char::from_u32(1 + chance.below(0x2ff) as u32).expect("code point is below the surrogate range")
+                })
                 .collect();
             let encoded: String = password.bytes().map(|byte| format!("%{byte:02X}")).collect();
             let url = format!("amqp://me:{encoded}@h:1/v");
             assert_eq!(AMQPUri::from_str(&url).map(|uri| uri.authority.userinfo.password), Ok(password.clone()));
             let shown = masked(&url);
-            let read = AMQPUri::from_str(&shown).expect("it can still be read");
+            let read = AMQPUri::from_str(&shown).expect("the masked URL still parses");
             assert_eq!((read.authority.userinfo.password.as_str(), read.authority.port), ("***", 1), "{shown}");
-            // As it should not be written.
+            // A password that is not percent-encoded must be masked too.
             assert_eq!(masked(&format!("amqp://me:{password}@h:1/v")), shown, "{password:?}");
         }
     }
 
     #[test]
     fn an_address_is_what_the_url_says() {
-        let endpoint = |url: &str| Endpoint::new(&AmqpConfig::new(url, "c")).expect("it is one");
+        let endpoint = |url: &str| Endpoint::new(&AmqpConfig::new(url, "c")).expect("the URL is valid");
         assert_eq!(endpoint("amqp://[::1]:1234/%2f").uri.authority.host, "::1");
         assert_eq!(endpoint("amqp://u:p@127.0.0.1").address, "127.0.0.1:5672");
         assert_eq!(endpoint("amqps://h").address, "h:5671");
@@ -165,7 +167,7 @@ mod tests {
         let refused = |config: AmqpConfig| match Endpoint::new(&config) {
             Err(BrokerError::Refused(reason)) => reason,
             Err(other) => panic!("{other}"),
-            Ok(_) => panic!("{config:?} is taken"),
+            Ok(_) => panic!("{config:?} was accepted"),
         };
         for url in ["http://u:secret@h", "amqp://u:secret@h:99999", "u:secret@h", "h"] {
             let reason = refused(AmqpConfig::new(url, "c"));

@@ -1,4 +1,5 @@
-//! What a broker says of itself before anybody has logged in, which lapin reads and does not pass on.
+//! Reads the broker's product and version from the AMQP `connection.start` frame, which lapin does
+//! not expose.
 
 use std::io;
 
@@ -14,7 +15,7 @@ use super::endpoint::Endpoint;
 use super::refusal;
 use crate::broker::BrokerError;
 
-/// No greeting is longer.
+/// Maximum number of bytes to read while waiting for `connection.start`.
 const GREETING_BYTES_MAX: usize = 1 << 16;
 
 /// A broker's product and version.

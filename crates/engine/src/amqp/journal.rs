@@ -1,4 +1,5 @@
-//! Reading the log: a stream, from its first message to a mark that is put at its end when it is opened.
+//! Reads the broker log, a RabbitMQ stream. A reader appends an end marker when it opens, then
+//! consumes from the oldest message up to that marker.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,16 +18,16 @@ use super::topology::{self, declare_shared, table};
 use super::{Publisher, Shared};
 use crate::broker::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, BoxFuture, BrokerError, LogReader};
 
-/// A reader of the log.
+/// A reader of the broker log.
 pub(super) struct Journal {
-    /// None at the end.
+    /// The stream consumer, or `None` once the end marker has been reached.
     open: Option<Open>,
     limit: Duration,
-    /// The number of the first message; none before it has come.
+    /// Stream offset of the first message, or `None` until one has arrived.
     first: Option<u64>,
 }
 
-/// Where a stream's messages have their numbers, from 0.
+/// The header that holds a message's zero-based offset in the stream.
 const OFFSET: &str = "x-stream-offset";
 
 fn offset(delivery: &lapin::message::Delivery) -> Option<u64> {
@@ -39,14 +40,14 @@ fn offset(delivery: &lapin::message::Delivery) -> Option<u64> {
 struct Open {
     consumer: Consumer,
     channel: Channel,
-    /// This reader's.
+    /// The end marker that this reader published.
     mark: LogMark,
-    /// What comes next did not fit the last batch.
+    /// A message that did not fit into the previous batch.
     next: Option<lapin::message::Delivery>,
     _seat: Seat,
 }
 
-/// Puts the mark at the end and begins to read at the beginning.
+/// Publishes the end marker and starts consuming the log from its oldest message.
 pub(super) async fn open(shared: &Arc<Shared>, seat: Seat, publisher: Publisher) -> Result<Journal, BrokerError> {
     let names = &shared.names;
     let mut channel = seat.channel().await?;
@@ -73,7 +74,8 @@ pub(super) async fn open(shared: &Arc<Shared>, seat: Seat, publisher: Publisher)
     match put {
         Confirmation::Ack(None) => {}
         Confirmation::Ack(Some(_)) | Confirmation::Nack(_) | Confirmation::NotRequested => {
-            // It was declared once over this connection, and is gone.
+            // The log was deleted after it was declared on this connection, so declare it again
+            // next time.
             seat.note_declared(false);
             return Err(BrokerError::Unreachable(format!(
                 "the broker log {log} no longer exists: the end marker published to it was returned"
@@ -88,7 +90,8 @@ pub(super) async fn open(shared: &Arc<Shared>, seat: Seat, publisher: Publisher)
 }
 
 impl Journal {
-    /// A batch, and whether the end has come.
+    /// Reads the next batch of messages, and returns it with a flag for whether the end marker was
+    /// reached.
     async fn batch(
         open: &mut Open,
         limit: Duration,
@@ -100,7 +103,8 @@ impl Journal {
             let delivery = match open.next.take() {
                 Some(delivery) => delivery,
                 None => {
-                    // The first one is waited for, and then whatever has come.
+                    // Block for the first message of a batch, then add only messages that have
+                    // already arrived.
                     let item = if batch.is_empty() {
                         let silent = |_| {
                             BrokerError::Unreachable("timed out before reaching the end of the broker log".to_owned())
@@ -139,7 +143,8 @@ impl Journal {
             }
         }
         if let Some(tag) = last_tag.filter(|_| !ended) {
-            // Gives the broker leave to send as many more; the stream keeps all.
+            // Acknowledging replenishes the prefetch window. It does not remove messages from a
+            // stream.
             let acknowledged = open.channel.basic_ack(tag, BasicAckOptions { multiple: true }).await;
             acknowledged.refused(|| "reading the broker log".to_owned())?;
         }

@@ -1,4 +1,5 @@
-//! A replica's link: two channels, each on a connection of its own kind, and what comes over them.
+//! A replica's link to the AMQP broker: one channel for publishing and one for consuming, on
+//! separate connections.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
@@ -33,42 +34,44 @@ use crate::broker::{
 use crate::contract::Frame;
 use crate::world::system_now_ms;
 
-/// How long a new link waits for what its inbox held, so that it is there when the replica drains it.
+/// Maximum time that a new link waits for the inbox backlog to arrive, so that the replica can
+/// process it right away.
 const BACKLOG_MAX: Duration = Duration::from_millis(300);
-/// How long the end of a link waits for what was handed over to be sent.
+/// Maximum time that a closing link waits for published frames to be confirmed.
 const FLUSH_MAX: Duration = Duration::from_secs(1);
-/// Acknowledgements wait for others for so long, or until there are so many: each costs the broker about half of what its
-/// message did, and nobody waits for them.
+/// Acknowledgements are batched for this long, or until `ACKS_MAX` have accumulated. Each costs the
+/// broker about half as much as a delivery, and delaying them blocks no client.
 const ACK_DELAY: Duration = Duration::from_millis(20);
 const ACKS_MAX: usize = 64;
-/// The broker delivers a replica's own frame before it confirms it. To be woken for that would delay the client that waits, so after a
-/// publish deliveries wait for its confirmation, for so long at most.
+/// Maximum time for which deliveries are deferred after a publish. The broker delivers a replica's
+/// own frame before confirming it, and handling that delivery first would delay the waiting client.
 const CONFIRM_FIRST_MAX: Duration = Duration::from_millis(2);
-/// Between two looks at whether the earlier one has gone.
+/// Polling interval while waiting for the previous consumer to release the inbox.
 const LOOK_AGAIN: Duration = Duration::from_millis(20);
 
 type Pending<T> = Pin<Box<dyn Future<Output = Result<T, lapin::Error>> + Send>>;
 
-/// A replica's link.
+/// One replica's link to the AMQP broker.
 pub(super) struct AmqpLink {
     shared: Arc<Shared>,
     queue: String,
     backlog: usize,
-    /// Orders the links of a name.
+    /// Creation time and tie-breaker, which decide which of two links owns the inbox.
     birth: Birth,
-    /// None once it is dead.
+    /// The open channels, or `None` once the link is broken or closed.
     wires: Option<Wires>,
     outcomes: Outcomes,
-    /// Until when deliveries wake nobody: see [`CONFIRM_FIRST_MAX`].
+    /// Until this timer fires, deliveries do not wake the task. See [`CONFIRM_FIRST_MAX`].
     confirm_first_until: Option<Pin<Box<Sleep>>>,
     ledger: Ledger,
-    /// Answered for, and not yet acknowledged.
+    /// Delivery tags of processed messages whose acknowledgement has not been sent yet.
     answered: Vec<u64>,
-    /// When they are acknowledged at the latest.
+    /// Timer that flushes the pending acknowledgements.
     acknowledge_at: Option<Pin<Box<Sleep>>>,
-    /// Those passed on that came from `anyone`, which delivers few at a time.
+    /// Tags of outstanding deliveries from `anyone`. They are acknowledged without delay, because
+    /// that queue has a small prefetch limit.
     of_anyone: BTreeSet<u64>,
-    /// Delivered to this link, not yet by it.
+    /// Messages received from the broker but not yet returned to the caller.
     held: VecDeque<(Source, lapin::message::Delivery)>,
     broken: Option<BrokerError>,
     told: bool,
@@ -76,7 +79,7 @@ pub(super) struct AmqpLink {
 
 struct Wires {
     publisher: Publisher,
-    /// Where `consume` is.
+    /// The pooled connection that carries the `consume` channel.
     seat: Seat,
     consume: Channel,
     inbox: Consumer,
@@ -85,7 +88,7 @@ struct Wires {
     serves_anyone: bool,
 }
 
-/// How far the queue `anyone` is consumed.
+/// The state of the consumer of the `anyone` queue.
 enum Anyone {
     Idle,
     Starting(Pending<Consumer>),
@@ -93,7 +96,7 @@ enum Anyone {
     Ending(Pending<()>, Consumer),
 }
 
-/// Makes a link, which consumes over this connection. An earlier one of the same inbox is told to go.
+/// Opens a link that consumes on the given connection, taking over the inbox from any older link.
 pub(super) async fn open(
     shared: &Arc<Shared>,
     seat: Seat,
@@ -118,7 +121,8 @@ pub(super) async fn open(
         tokio::select! {
             biased;
             left = take_over(&publisher.channel, &consume, &queue, &birth) => messages = left?,
-            // The earlier one hears of it later; this one has the inbox as well.
+            // Publishing is blocked, so the older link is notified later. Consumer priority already
+            // routes the inbox to this link.
             _ = publisher.seat.until_blocked() => {}
         }
     }
@@ -154,7 +158,8 @@ pub(super) async fn open(
     Ok(link)
 }
 
-/// Tells an earlier link of this inbox to go, and waits for it within reason. Returns how many messages wait then.
+/// Sends a takeover message to the older consumer of an inbox, and waits a limited time for it to
+/// leave. Returns the number of messages then in the inbox.
 async fn take_over(publish: &Channel, consume: &Channel, queue: &str, birth: &Birth) -> Result<u32, BrokerError> {
     let doing = || format!("taking over {queue}");
     let properties = BasicProperties::default()
@@ -176,7 +181,7 @@ async fn take_over(publish: &Channel, consume: &Channel, queue: &str, birth: &Bi
 }
 
 impl AmqpLink {
-    /// Waits for as much of the backlog as the broker sends unasked, within reason.
+    /// Waits up to `BACKLOG_MAX` for the inbox backlog to arrive, up to the prefetch limit.
     async fn await_backlog(&mut self) {
         let awaited = self.backlog.min(PREFETCH.into());
         if awaited == 0 {
@@ -187,7 +192,8 @@ impl AmqpLink {
             let all = self.held.len() >= awaited || self.wires.is_none();
             if all { Poll::Ready(()) } else { Poll::Pending }
         });
-        // Some may be of the kind that is not passed on, or have expired meanwhile: late is not wrong.
+        // A timeout is harmless: the backlog may include takeover messages or messages that have
+        // since expired.
         let _ = timeout(BACKLOG_MAX, arrived).await;
     }
 
@@ -195,7 +201,8 @@ impl AmqpLink {
         if self.broken.is_none() {
             self.broken = Some(error);
         }
-        // Closes the channels, so what is held goes back at once.
+        // Dropping the channels closes them, so the broker immediately requeues unacknowledged
+        // messages.
         self.wires = None;
         self.answered.clear();
         self.acknowledge_at = None;
@@ -204,11 +211,11 @@ impl AmqpLink {
         self.outcomes = Outcomes::new();
     }
 
-    /// Tells the broker of all that was answered for.
+    /// Sends all pending acknowledgements to the broker.
     fn acknowledge_answered(&mut self) {
         self.acknowledge_at = None;
         let answered = std::mem::take(&mut self.answered);
-        // Without its channel the broker delivers them again.
+        // If the channel is closed, the broker redelivers the messages instead.
         if let Some(wires) = &self.wires {
             acknowledge(&wires.consume, self.ledger.answer(answered));
         }
@@ -239,13 +246,13 @@ impl AmqpLink {
 
     fn break_by(&mut self, error: &lapin::Error, doing: &str) {
         if let Some(wires) = &self.wires {
-            // What was there may be gone: the next link declares it again.
+            // The shared queues may have been deleted, so make the next link declare them again.
             wires.seat.note_declared(false);
         }
         self.break_with(of_request(error, doing));
     }
 
-    /// Takes in what has come over the consuming channel.
+    /// Moves newly arrived deliveries into `held`, and detects takeovers and consumer failures.
     fn take_in(&mut self, cx: &mut Context<'_>) {
         let Some(wires) = &mut self.wires else { return };
         let mut taken_over = false;
@@ -308,7 +315,7 @@ impl AmqpLink {
         batch
     }
 
-    /// Waits until what was handed over is sent, within reason.
+    /// Waits up to `FLUSH_MAX` for the outcomes of all published frames.
     async fn flush(&mut self) {
         let sent = poll_fn(|cx| match self.outcomes.poll(cx) {
             Ok(_) if !self.outcomes.is_empty() => Poll::Pending,
@@ -317,8 +324,8 @@ impl AmqpLink {
         let _ = timeout(FLUSH_MAX, sent).await;
     }
 
-    /// Closes both channels after what was handed over has been sent. Where the broker takes no messages that is not waited
-    /// for.
+    /// Flushes published frames and closes both channels. Does not wait for the publishing channel
+    /// while the broker blocks it.
     async fn end(&mut self, reason: &str, deletes_inbox: bool) {
         self.acknowledge_answered();
         let Some(publishing) = self.wires.as_ref().map(|wires| wires.publisher.seat.clone()) else { return };
@@ -328,10 +335,10 @@ impl AmqpLink {
         }
         let Some(wires) = self.wires.take() else { return };
         if deletes_inbox {
-            // A broker that does not delete it lets it expire.
+            // If deletion fails, the inbox expires eventually.
             let _ = wires.consume.queue_delete(self.queue.as_str().into(), QueueDeleteOptions::default()).await;
         }
-        // Either may be closed already, which is as good.
+        // Ignore errors, since either channel may already be closed.
         let _ = wires.consume.close(REPLY_SUCCESS, reason.into()).await;
         tokio::select! {
             _ = wires.publisher.channel.close(REPLY_SUCCESS, reason.into()) => {}
@@ -341,7 +348,8 @@ impl AmqpLink {
 }
 
 impl Wires {
-    /// Begins or ends to consume `anyone`, and takes in what it brings. The error is none if the broker ended it.
+    /// Starts or stops consuming `anyone` as requested, and collects its deliveries. Returns
+    /// `Err(None)` if the broker cancelled the consumer.
     fn serve(
         &mut self,
         cx: &mut Context<'_>,
@@ -358,7 +366,7 @@ impl Wires {
                     Poll::Ready(started) => self.anyone = Anyone::Serving(started?),
                 },
                 Anyone::Serving(consumer) if !self.serves_anyone => {
-                    // What has not been passed on goes to others.
+                    // Requeue buffered `anyone` messages, so that another replica can handle them.
                     held.retain(|(source, delivery)| {
                         if *source == Source::Anyone {
                             give_back(&self.consume, ledger, delivery.delivery_tag);
@@ -378,7 +386,8 @@ impl Wires {
                         Poll::Pending => false,
                         Poll::Ready(outcome) => outcome.map(|()| true)?,
                     };
-                    // The broker sends nothing after it has confirmed the end.
+                    // Requeue late deliveries. None can follow the broker's confirmation of the
+                    // cancel.
                     while let Poll::Ready(Some(delivery)) = consumer.poll_next_unpin(cx) {
                         give_back(&self.consume, ledger, delivery?.delivery_tag);
                     }
@@ -408,20 +417,20 @@ fn end(channel: Channel, tag: lapin::types::ShortString) -> Pending<()> {
     Box::pin(async move { channel.basic_cancel(tag, BasicCancelOptions::default()).await })
 }
 
-/// Sends acknowledgements. If the channel is dead, its consumers tell.
+/// Sends acknowledgements. Errors are ignored, because the consumers report a closed channel.
 fn acknowledge(channel: &Channel, acks: Vec<Ack>) {
     for ack in acks {
         begin(channel.basic_ack(ack.tag, BasicAckOptions { multiple: ack.multiple }));
     }
 }
 
-/// Lets the broker deliver this to another.
+/// Requeues a message so that the broker can deliver it to another replica.
 fn give_back(channel: &Channel, ledger: &mut Ledger, tag: u64) {
     let _ = ledger.answer([tag]);
     begin(channel.basic_nack(tag, BasicNackOptions { multiple: false, requeue: true }));
 }
 
-/// Hands a request without an answer to the connection, which sends it in its own time.
+/// Polls a request once to put it in the connection's send queue, without waiting for the result.
 fn begin<T>(request: impl Future<Output = T>) {
     let mut request = std::pin::pin!(request);
     let _ = request.as_mut().poll(&mut Context::from_waker(Waker::noop()));
@@ -443,7 +452,7 @@ impl Link for AmqpLink {
         if let Some(wires) = &mut self.wires {
             wires.serves_anyone = serve;
         }
-        // Begins it; the next look goes on with it.
+        // Poll once to send the consume or cancel request. Later polls of the link complete it.
         self.take_in(&mut Context::from_waker(Waker::noop()));
     }
 
@@ -470,7 +479,8 @@ impl Link for AmqpLink {
             let publishes = async {
                 tokio::select! {
                     probed = publishing.probe() => probed,
-                    // Nothing can be asked over it meanwhile: whether it is dead is for the heartbeats to find out.
+                    // A blocked connection cannot be probed, so rely on heartbeats to detect its
+                    // failure.
                     _ = publishing.until_blocked() => Ok(()),
                 }
             };

@@ -1,4 +1,4 @@
-//! Publishing, and what became of it.
+//! Publishes frames and matches the broker's confirms and returns to them.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::pin::Pin;
@@ -13,20 +13,20 @@ use lapin::{BasicProperties, Channel, Confirmation};
 
 use crate::contract::{Frame, FrameId, Receipt, Verdict};
 
-/// The frames of a link that are under way, in the order in which they were published.
+/// The frames that a link has in flight, in publish order.
 ///
-/// Outcomes are told in that order too, because of how returned messages are found. The broker returns a message before
-/// it confirms it, and lapin hands a returned message to *whichever* confirmation comes next. So each that may be
-/// returned carries its number. When a frame and all before it are confirmed, what was returned of them has been handed
-/// to some confirmation that was resolved by then; all of those have been looked at before a frame is settled.
+/// Outcomes are reported in the same order, so that returned messages are attributed correctly. The
+/// broker returns an unroutable message before confirming it, but lapin attaches the return to
+/// *whichever* confirm comes next. Each mandatory message therefore carries its sequence number.
+/// Once a frame and all earlier ones are confirmed, any return for that frame has been seen.
 pub(super) struct Outcomes {
-    /// The number of the oldest frame in `frames`; numbers are given one by one.
+    /// Sequence number of the oldest frame in `frames`. Numbers are consecutive.
     first: u64,
     frames: VecDeque<(FrameId, Option<Verdict>)>,
     pending: FuturesUnordered<Pin<Box<dyn Future<Output = Outcome> + Send>>>,
-    /// Numbers of frames that came back and are not settled.
+    /// Sequence numbers of frames that were returned as unroutable and are not yet reported.
     returned: BTreeSet<u64>,
-    /// Whether the broker has rejected the last frame for all replicas that it has settled.
+    /// Whether the broker rejected the most recently settled broadcast frame.
     pub(super) is_fan_out_rejected: bool,
 }
 
@@ -47,7 +47,7 @@ impl Outcomes {
         }
     }
 
-    /// Hands a frame to the connection, which sends it in its own time.
+    /// Queues a frame for sending, without waiting for the broker.
     pub(super) fn publish(&mut self, channel: &Channel, names: &Names, logged: bool, frame: Frame) {
         let number = self.first + self.frames.len() as u64;
         let Some(publication) = Publication::new((&frame.route).into(), frame.ttl_ms, names, logged) else {
@@ -73,31 +73,32 @@ impl Outcomes {
             };
             Outcome { number, is_for_all, result }
         });
-        // The first look puts it into the connection's queue: here, so that the order is that of the calls.
+        // The first poll enqueues the message. Polling here preserves the order of `publish` calls.
         match sending.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Pending => self.pending.push(sending),
             Poll::Ready(outcome) => self.pending.push(Box::pin(std::future::ready(outcome))),
         }
     }
 
-    /// Whether nothing is under way.
+    /// Returns whether no frame is in flight.
     pub(super) fn is_empty(&self) -> bool {
         self.frames.is_empty()
     }
 
-    /// Outcomes that have come, in order; or why the channel is dead.
+    /// Returns the outcomes available so far in publish order, or the error that closed the
+    /// channel.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Result<Vec<Receipt>, lapin::Error> {
         while let Poll::Ready(Some(outcome)) = self.pending.poll_next_unpin(cx) {
             let (verdict, returned) = match outcome.result? {
                 Confirmation::Ack(returned) => (Verdict::Confirmed, returned),
                 Confirmation::Nack(returned) => (Verdict::Failed, returned),
-                Confirmation::NotRequested => unreachable!("the channel confirms"),
+                Confirmation::NotRequested => unreachable!("publisher confirms are enabled"),
             };
             if outcome.is_for_all {
                 self.is_fan_out_rejected = verdict == Verdict::Failed;
             }
             self.returned.extend(returned.as_ref().and_then(number_of));
-            let index = usize::try_from(outcome.number - self.first).expect("a frame under way is in the list");
+            let index = usize::try_from(outcome.number - self.first).expect("an in-flight frame is in the list");
             self.frames[index].1 = Some(verdict);
         }
         let mut receipts = Vec::new();

@@ -1,4 +1,4 @@
-//! Connections, each shared by many links.
+//! A pool of AMQP connections, each shared by the links of many replicas.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,32 +16,34 @@ use super::refusal::Refused;
 use super::{LINKS_MAX, greeting};
 use crate::broker::{BrokerError, PROBE_MAX};
 
-/// Connections to a broker that are used alike.
+/// A set of broker connections that are all used for publishing or all for consuming.
 pub(super) struct Pool {
     endpoint: Arc<Endpoint>,
-    /// Held while a connection is made, so that those who need one at once share it.
+    /// Locked while connecting, so that concurrent callers share one new connection.
     connections: Mutex<Connections>,
 }
 
 #[derive(Default)]
 struct Connections {
     live: Vec<Arc<Shared>>,
-    /// The last attempt that failed. Who was waiting for it has the same answer.
+    /// The time and error of the last failed attempt. Callers that were waiting for it get the same
+    /// error.
     failed: Option<(Instant, BrokerError)>,
 }
 
 struct Shared {
     connection: Connection,
-    /// What the cluster shares has been declared over it, and has not been seen to be missing since.
+    /// Whether the cluster's shared queues were declared on this connection and have not been found
+    /// missing since.
     declared: AtomicBool,
-    /// It did not answer when it should have.
+    /// Whether a request on this connection has timed out.
     distrusted: AtomicBool,
     alarm: std::sync::Mutex<Alarm>,
     /// Cached per connection, because the broker may be upgraded between two connections.
     unlimited: OnceCell<DeliveryLimit>,
 }
 
-/// Why the broker takes no messages over a connection, while it does not.
+/// Tracks why the broker is blocking a connection, such as for a memory or disk alarm.
 pub(super) struct Alarm {
     events: Pin<Box<dyn Stream<Item = lapin::Event> + Send>>,
     reason: String,
@@ -52,7 +54,7 @@ impl Alarm {
         Self { events: Box::pin(connection.events_listener()), reason: String::new() }
     }
 
-    /// The broker's reason; none while it takes messages.
+    /// Returns the broker's reason for blocking the connection, or `None` if it is not blocked.
     pub(super) fn reason(&mut self, connection: &Connection) -> Option<String> {
         if !connection.status().blocked() {
             return None;
@@ -66,16 +68,17 @@ impl Alarm {
     }
 }
 
-/// A link's place on a connection.
+/// A handle that reserves a slot on a pooled connection.
 #[derive(Clone)]
 pub(super) struct Seat {
     shared: Arc<Shared>,
 }
 
-/// How often it is looked whether the broker has begun to take no messages.
+/// Polling interval for a connection's blocked or closed status.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Waits until there is a reason why the broker takes no messages.
+/// Polls `reason` until it reports that the broker is blocking the connection, and returns that
+/// reason.
 pub(super) async fn until_blocked(mut reason: impl FnMut() -> Option<String>) -> String {
     loop {
         if let Some(reason) = reason() {
@@ -85,7 +88,7 @@ pub(super) async fn until_blocked(mut reason: impl FnMut() -> Option<String>) ->
     }
 }
 
-/// Each link has one channel on a connection; a second one is there for a moment while the connection is probed.
+/// A link uses one channel per connection, and briefly a second one to probe the connection.
 const CHANNELS_PER_LINK: usize = 2;
 
 impl Pool {
@@ -93,13 +96,13 @@ impl Pool {
         Self { endpoint, connections: Mutex::default() }
     }
 
-    /// Why the broker takes no messages over one of the connections, if it does not.
+    /// Returns the broker's reason if any connection in the pool is blocked.
     pub(super) async fn blocked(&self) -> Option<String> {
         self.connections.lock().await.live.iter().find_map(|shared| shared.blocked())
     }
 
-    /// A place on a connection that has just shown that it lives. One that was made earlier may have died unnoticed, in a
-    /// freeze; then a new one takes its place.
+    /// Returns a handle to a live connection. An existing connection may have died during a freeze,
+    /// so it is probed first and replaced if it does not respond.
     pub(super) async fn take(&self) -> Result<Seat, BrokerError> {
         loop {
             let (seat, fresh) = self.take_any().await?;
@@ -112,15 +115,15 @@ impl Pool {
         }
     }
 
-    /// A place on a connection, and whether that was made just now. While the broker takes no messages over a connection
-    /// nothing at all can be asked over it, so that has no room.
+    /// Returns a handle to a connection, and whether the connection is new. Blocked connections are
+    /// skipped, because the broker reads no requests from them.
     async fn take_any(&self) -> Result<(Seat, bool), BrokerError> {
         let asked = Instant::now();
         let mut connections = self.connections.lock().await;
-        // One that is blocked and that nobody uses closes once it can: else each attempt would leave another.
+        // Drop unused blocked connections. Otherwise every attempt during an alarm would leak one.
         let is_used = |shared: &Arc<Shared>| Arc::strong_count(shared) > 1;
         connections.live.retain(|shared| shared.is_trusted() && (shared.blocked().is_none() || is_used(shared)));
-        // Each seat holds its connection once, and this list does.
+        // The reference count is the number of handles, plus one for this list.
         let has_room = |shared: &&Arc<Shared>| {
             shared.blocked().is_none() && Arc::strong_count(shared) <= links_max(&shared.connection)
         };
@@ -150,7 +153,7 @@ impl Pool {
 }
 
 fn links_max(connection: &Connection) -> usize {
-    // 0: the broker sets no bound.
+    // A `channel_max` of 0 means unlimited.
     match usize::from(connection.configuration().channel_max()) {
         0 => LINKS_MAX,
         channels => (channels.saturating_sub(2) / CHANNELS_PER_LINK).clamp(1, LINKS_MAX),
@@ -179,7 +182,7 @@ impl Seat {
         self.shared.unlimited.get_or_try_init(read).await.copied()
     }
 
-    /// Makes the broker answer.
+    /// Checks that the connection is alive by opening and closing a channel.
     pub(super) async fn probe(&self) -> Result<(), BrokerError> {
         let round_trip = async {
             let channel = self.channel().await?;
@@ -200,23 +203,23 @@ impl Seat {
         }
     }
 
-    /// Why the broker takes no messages over the connection, if it does not. Nothing can be asked over it meanwhile, not even
-    /// a sign of life, which is for the heartbeats to miss.
+    /// Returns the broker's reason if it is blocking this connection. A blocked connection cannot
+    /// be probed, so only heartbeats detect its failure.
     pub(super) fn blocked(&self) -> Option<String> {
         self.shared.blocked()
     }
 
-    /// Waits until that is so.
+    /// Waits until the broker blocks this connection, and returns the reason.
     pub(super) async fn until_blocked(&self) -> String {
         until_blocked(|| self.blocked()).await
     }
 
-    /// Takes the connection for dead: nobody is given a place on it from now on.
+    /// Marks the connection as dead, so that the pool no longer hands it out.
     pub(super) fn distrust(&self) {
         self.shared.distrusted.store(true, Ordering::Relaxed);
     }
 
-    /// Whether what the cluster shares has still to be declared.
+    /// Returns whether the cluster's shared queues must still be declared on this connection.
     pub(super) fn needs_declaring(&self) -> bool {
         !self.shared.declared.load(Ordering::Relaxed)
     }

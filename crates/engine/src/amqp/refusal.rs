@@ -1,5 +1,5 @@
-//! What went wrong, told so that one knows what to do. No text here holds a password: those of the broker do not, and
-//! the URL is shown without it.
+//! Converts lapin errors into messages that explain how to fix the problem. No message contains a
+//! password: the broker's texts have none, and URLs are masked.
 
 use std::io;
 
@@ -8,7 +8,7 @@ use lapin::{Error, ErrorKind};
 
 use crate::broker::BrokerError;
 
-/// What these hosts call it.
+/// Advice that native hosts append to broker errors.
 const HINTS: Hints = Hints {
     other_settings: "use the settings that it was created with",
     credentials: "check the user and password in the URL, where / @ : # ? and % must be percent-encoded",
@@ -25,9 +25,9 @@ impl From<Refusal> for BrokerError {
     }
 }
 
-/// Turns the failure of a request into the broker's answer to it.
+/// Extension trait that converts the error of a lapin request into a `BrokerError`.
 pub(super) trait Refused<T> {
-    /// `doing` tells what was asked for, as in "declaring the queue x".
+    /// Converts the error. `operation` describes the request, such as "declaring the queue x".
     fn refused(self, doing: impl FnOnce() -> String) -> Result<T, BrokerError>;
 }
 
@@ -37,7 +37,7 @@ impl<T> Refused<T> for Result<T, Error> {
     }
 }
 
-/// The code and the text of the broker's refusal; none if it did not refuse.
+/// Returns the reply code and text if the error came from the broker.
 fn said(error: &Error) -> Option<(u16, &str)> {
     match error.kind() {
         ErrorKind::ProtocolError(said) => Some((said.kind().get_id(), said.get_message().as_str())),
@@ -45,7 +45,7 @@ fn said(error: &Error) -> Option<(u16, &str)> {
     }
 }
 
-/// A request over a connection that stands.
+/// Converts the error of a request on an established connection.
 pub(super) fn of_request(error: &Error, doing: &str) -> BrokerError {
     match said(error) {
         Some((code, said)) => HINTS.of_request(doing, code, said).into(),
@@ -53,7 +53,7 @@ pub(super) fn of_request(error: &Error, doing: &str) -> BrokerError {
     }
 }
 
-/// Whether a queue was refused only because it exists as one of another type.
+/// Returns whether a declaration failed only because the queue exists with a different type.
 pub(super) fn is_of_other_type(error: &Error) -> bool {
     said(error).is_some_and(|(code, said)| dayfly_amqp::is_of_other_type(code, said))
 }
@@ -63,17 +63,17 @@ pub(super) fn existing_number(error: &Error) -> Option<(&str, u64)> {
     said(error).and_then(|(code, text)| dayfly_amqp::existing_number(code, text))
 }
 
-/// Whether a queue is absent.
+/// Returns whether the error means that the queue does not exist.
 pub(super) fn is_of_no_queue(error: &Error) -> bool {
     said(error).is_some_and(|(code, said)| dayfly_amqp::is_of_no_queue(code, said))
 }
 
-/// Whether a queue cannot be reached because the node of the broker that has it is down.
+/// Returns whether the error means that the broker node hosting the queue is down.
 pub(super) fn is_of_node_down(error: &Error) -> bool {
     said(error).is_some_and(|(code, said)| dayfly_amqp::is_of_node_down(code, said))
 }
 
-/// An attempt to connect to this address, as a user to a vhost.
+/// Converts the error of a connection attempt.
 pub(super) fn of_connecting(error: &Error, address: &str, user: &str, vhost: &str, tls: bool) -> BrokerError {
     match error.kind() {
         ErrorKind::ProtocolError(protocol) => {
@@ -86,12 +86,13 @@ pub(super) fn of_connecting(error: &Error, address: &str, user: &str, vhost: &st
     }
 }
 
-/// Something else answers there.
+/// Returns the error for a server that does not speak AMQP.
 pub(super) fn no_amqp(address: &str) -> BrokerError {
     HINTS.no_amqp(address).into()
 }
 
-/// A socket or TLS that could not be made. rustls's errors come as text within that of the socket.
+/// Converts a socket or TLS error. Errors from rustls are recognized by their text in the I/O
+/// error.
 pub(super) fn of_socket(error: &io::Error, address: &str, tls: bool) -> BrokerError {
     let said = error.to_string();
     let hint = match error.kind() {
@@ -117,7 +118,7 @@ fn is_no_tls(error: &io::Error, said: &str) -> bool {
     error.kind() == io::ErrorKind::InvalidData || said.contains("corrupt message") || said.contains("handshake")
 }
 
-/// An error of lapin without what people need not see.
+/// Formats a lapin error for users, omitting internal details.
 pub(super) fn plain(error: &Error) -> String {
     match error.kind() {
         ErrorKind::IOError(error) => error.to_string(),

@@ -1,4 +1,4 @@
-//! Declaring what a cluster has on the broker.
+//! Declares and binds a cluster's exchange and queues on the AMQP broker.
 
 use dayfly_amqp::{Argument, DeliveryLimit, Queue, QueueType};
 use lapin::options::{BasicQosOptions, ExchangeDeclareOptions, QueueBindOptions, QueueDeclareOptions};
@@ -10,7 +10,7 @@ use super::pool::Seat;
 use super::refusal::{Refused, is_of_no_queue, is_of_other_type};
 use crate::broker::BrokerError;
 
-/// Arguments as lapin has them.
+/// Converts queue arguments to a lapin field table.
 pub(super) fn table(arguments: &[(&'static str, Argument)]) -> FieldTable {
     let mut table = FieldTable::default();
     for (key, argument) in arguments {
@@ -25,7 +25,8 @@ pub(super) fn table(arguments: &[(&'static str, Argument)]) -> FieldTable {
     table
 }
 
-/// Declares all that the cluster's replicas share. The channel may be another one then, as with [`declare_and_bind`].
+/// Declares the exchange and queues that all replicas share. May replace `channel`, like
+/// [`declare_and_bind`].
 pub(super) async fn declare_shared(seat: &Seat, channel: &mut Channel, shared: &Shared) -> Result<(), BrokerError> {
     let Shared { names, config, .. } = shared;
     let durable = ExchangeDeclareOptions { durable: true, ..ExchangeDeclareOptions::default() };
@@ -40,14 +41,16 @@ pub(super) async fn declare_shared(seat: &Seat, channel: &mut Channel, shared: &
     Ok(())
 }
 
-/// A queue as the broker has it now.
+/// The message and consumer counts that the broker reports for a queue.
 pub(super) struct Standing {
     pub(super) messages: u32,
     pub(super) consumers: u32,
 }
 
-/// Declares a queue, or finds it, and binds it. One that exists as another type keeps that; the broker closes the channel to say
-/// so, and then there is a new one in its place.
+/// Declares a queue and, if it receives broadcasts, binds it to the fan-out exchange.
+///
+/// An existing queue of another type keeps its type. The broker closes the channel on such a
+/// mismatch, so `channel` is replaced and the declaration is retried with the next arguments.
 pub(super) async fn declare_and_bind(
     seat: &Seat,
     channel: &mut Channel,
@@ -61,7 +64,7 @@ pub(super) async fn declare_and_bind(
     };
     let mut ways = queue.ways(unlimited).into_iter().peekable();
     let found = loop {
-        let arguments = ways.next().expect("there is a first, and another one was seen");
+        let arguments = ways.next().expect("the list is not empty, and a retry peeks first");
         match ask_for(channel, &queue.name, table(&arguments)).await {
             Err(error) if is_of_other_type(&error) && ways.peek().is_some() => *channel = seat.channel().await?,
             declared => break declared.refused(|| format!("declaring the queue {}", queue.name))?,
@@ -73,14 +76,15 @@ pub(super) async fn declare_and_bind(
     Ok(found)
 }
 
-/// Looks at a queue that has to be there. If it is not, the channel is closed.
+/// Declares a queue passively to read its counts. The broker closes the channel if the queue is
+/// missing.
 pub(super) async fn look_at(channel: &Channel, queue: &str) -> Result<Standing, lapin::Error> {
     let passive = QueueDeclareOptions { passive: true, ..QueueDeclareOptions::default() };
     let found = channel.queue_declare(queue.into(), passive, FieldTable::default()).await?;
     Ok(Standing { messages: found.message_count(), consumers: found.consumer_count() })
 }
 
-/// Whether a queue does not exist. Then the channel is closed.
+/// Returns whether a queue is missing, in which case the broker has closed the channel.
 pub(super) async fn is_absent(channel: &Channel, queue: &str) -> Result<bool, BrokerError> {
     match look_at(channel, queue).await {
         Err(error) if is_of_no_queue(&error) => Ok(true),
@@ -92,7 +96,7 @@ pub(super) async fn declare(channel: &Channel, queue: &str, arguments: FieldTabl
     ask_for(channel, queue, arguments).await.refused(|| format!("declaring the queue {queue}"))
 }
 
-/// Declares a queue, and leaves it to the caller what a refusal means.
+/// Declares a durable queue, returning the raw lapin error for the caller to interpret.
 pub(super) async fn ask_for(channel: &Channel, queue: &str, arguments: FieldTable) -> Result<Standing, lapin::Error> {
     let durable = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
     let found = channel.queue_declare(queue.into(), durable, arguments).await?;
@@ -106,7 +110,7 @@ pub(super) async fn bind(channel: &Channel, queue: &str, exchange: &str) -> Resu
         .refused(|| format!("binding {queue} to {exchange}"))
 }
 
-/// How many unacknowledged messages the consumers made from now on hold at most, each.
+/// Sets the limit of unacknowledged messages for each consumer subsequently created on the channel.
 pub(super) async fn prefetch(channel: &Channel, count: u16) -> Result<(), lapin::Error> {
     channel.basic_qos(count, BasicQosOptions { global: false }).await
 }

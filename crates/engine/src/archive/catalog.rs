@@ -1,4 +1,5 @@
-//! What a replica knows of the objects, as input for the compactor. No I/O.
+//! Tracks which stored objects a replica has seen and loaded, as input for compaction. Performs no
+//! I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,16 +9,18 @@ use dayfly_host::storage::compaction::{Blob, Compaction, LiveState, Rewrite, Tun
 use super::object::{self, Name};
 use crate::checkpoint::VaultError;
 
-/// For how long a claim keeps others from merging, in milliseconds. Its replica may be dead.
+/// How long a claim stops other replicas from compacting, in milliseconds. It expires because its
+/// owner may have crashed.
 const CLAIM_MS: u64 = 30_000;
 
-/// The keys of a store by their kinds. Those of no kind are somebody else's, and are left alone.
+/// The keys of an object store, classified by kind. Unrecognized keys are ignored and never
+/// deleted.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
-    /// The last object of each chain with its length, oldest first.
+    /// The newest object of each chain with its size, oldest chain first.
     heads: Vec<(Name, usize)>,
     superseded: Vec<Name>,
-    /// Those that hold, oldest first.
+    /// Unexpired compaction claims, oldest first.
     pub(super) claims: Vec<String>,
     stale_claims: Vec<String>,
 }
@@ -44,7 +47,7 @@ impl Listing {
         self.superseded.iter().chain(self.heads.iter().map(|(name, _)| name))
     }
 
-    /// The keys of all objects of these chains.
+    /// Returns the keys of all objects in the given chains.
     pub(super) fn keys_of(&self, chains: &BTreeSet<(u64, u64)>) -> Vec<String> {
         self.names().filter(|name| chains.contains(&name.chain)).map(Name::to_string).collect()
     }
@@ -56,35 +59,38 @@ impl Listing {
 
 #[derive(Debug, Default)]
 pub(super) struct Catalog {
-    /// The objects that the replica's state contains, with the writers that they name. A merge replaces no others.
+    /// Objects already joined into the replica's state, with the writers that each mentions.
+    /// Compaction replaces only these.
     contained: BTreeMap<Name, Writers>,
-    /// The objects that could not be taken in, and why.
+    /// Objects that could not be loaded, with the reason.
     pub(super) unread: BTreeMap<Name, String>,
-    /// The objects of the last listing.
+    /// The objects seen in the most recent listing.
     listed: BTreeSet<Name>,
-    /// The length of each part: an estimate of the state's size that needs no encoding of it.
+    /// Size of each part in bytes, used to estimate the size of the state without encoding it.
     lengths: BTreeMap<String, usize>,
     is_loaded: bool,
     pub(super) replaces_all: bool,
-    /// The bytes of changes that were appended since tidying last began.
+    /// Bytes of changes appended since the last cleanup began.
     pub(super) added_bytes: usize,
 }
 
 impl Catalog {
-    /// Notes parts of the present state. Deltas count as waste until a merge has rewritten them.
+    /// Records the sizes of parts of the current state. Deltas count as waste until compaction
+    /// rewrites them.
     pub(super) fn note_parts(&mut self, parts: &[Part]) {
         let whole = parts.iter().filter(|part| !part.is_delta());
         self.lengths.extend(whole.map(|part| (part.key.clone(), part.stored_bytes())));
     }
 
-    /// The same for parts of an object. After the load the replica's own saves are more recent.
+    /// Records the sizes of downloaded parts, but only during the initial load. After that, the
+    /// replica's own saves are more recent.
     pub(super) fn note_read(&mut self, parts: &[Part]) {
         if !self.is_loaded {
             self.note_parts(parts);
         }
     }
 
-    /// Notes all parts that there are.
+    /// Replaces all recorded sizes with those of a full snapshot.
     pub(super) fn note_state(&mut self, parts: &[Part]) {
         self.lengths.clear();
         self.note_parts(parts);
@@ -94,7 +100,8 @@ impl Catalog {
         self.contained.insert(name, writers);
     }
 
-    /// Fails if most of what is stored could not be taken in: the rest must not pass for the database.
+    /// Finishes the initial load. Fails if at least half of the stored bytes were unreadable, so
+    /// that the remainder is not mistaken for the whole database.
     pub(super) fn end_load(&mut self, listing: &Listing) -> Result<(), VaultError> {
         self.is_loaded = true;
         self.note_listing(listing);
@@ -105,14 +112,17 @@ impl Catalog {
         }
     }
 
-    /// The objects to read, with their lengths.
+    /// Returns the objects that still need to be downloaded, with their sizes.
     pub(super) fn unknown(&self, listing: &Listing) -> Vec<(Name, usize)> {
         let is_known = |name| self.contained.contains_key(name) || self.unread.contains_key(name);
         listing.heads.iter().filter(|(name, _)| !is_known(name)).copied().collect()
     }
 
-    /// The keys to delete without a merge, and whether that is all that is superseded. An object that is new here is left to the replica
-    /// that stored it: a newcomer may be about to read it.
+    /// Returns the keys that can be deleted without compaction, and whether no superseded object
+    /// was deferred.
+    ///
+    /// A superseded object seen for the first time is left for its owner to delete, because a
+    /// bootstrapping replica may be about to read it.
     pub(super) fn garbage(&mut self, listing: &Listing) -> (Vec<String>, bool) {
         let of_use = |name: &Name| self.unread.keys().any(|unread| unread.chain == name.chain);
         let superseded = listing.superseded.iter().filter(|name| !of_use(name));
@@ -122,8 +132,8 @@ impl Catalog {
         (old.into_iter().map(Name::to_string).chain(listing.stale_claims.clone()).collect(), new.is_empty())
     }
 
-    /// Forgets the contained objects that a later one of their chain supersedes, and returns their
-    /// keys. One that is not deleted after all shows up in the next listing.
+    /// Forgets the loaded objects that a later object in their chain supersedes, and returns their
+    /// keys. If deleting one fails, it shows up again in the next listing.
     pub(super) fn take_superseded(&mut self) -> Vec<String> {
         let names = Vec::from_iter(self.contained.keys().copied());
         let superseded = names.windows(2).filter(|pair| pair[0].chain == pair[1].chain).map(|pair| pair[0]);
@@ -136,15 +146,16 @@ impl Catalog {
         self.unread.retain(|name, _| self.listed.contains(name));
     }
 
-    /// The writers that objects are known to name.
+    /// Returns the writers mentioned in the loaded objects.
     pub(super) fn writers(&self) -> Vec<String> {
         BTreeSet::from_iter(self.contained.values().flatten()).into_iter().cloned().collect()
     }
 
-    /// What to merge, if anything.
+    /// Returns the compaction that is due, if any.
     pub(super) fn due(&self, listing: &Listing, retired: &Writers) -> Option<Compaction<Name>> {
         let stored = listing.bytes(|name| !self.unread.contains_key(name));
-        // Objects were deleted from outside, or writers were retired since the lengths were noted.
+        // The store is much smaller than the state: objects were deleted externally, or writers
+        // were retired since the sizes were recorded.
         let is_short = stored < self.lengths.values().sum::<usize>() / 2;
         if self.replaces_all || is_short {
             return Some(Compaction::FULL);
@@ -153,7 +164,7 @@ impl Catalog {
         Compaction::due(Tuning::OBJECT_STORE, &self.blobs(listing), &state)
     }
 
-    /// The keys that a rewrite makes redundant.
+    /// Returns the keys that a rewrite makes redundant.
     pub(super) fn replaced(&self, listing: &Listing, rewrite: &Rewrite) -> Vec<String> {
         listing.keys_of(&rewrite.replaces(self.blobs(listing)).map(|name| name.chain).collect())
     }

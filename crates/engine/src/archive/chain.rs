@@ -1,7 +1,7 @@
-//! Packs consecutive small saves into one object. No I/O.
+//! Packs consecutive small saves into a *chain* of objects. Performs no I/O.
 //!
-//! Each save repeats the earlier saves of its chain and so supersedes them. That costs a few
-//! kilobytes per save, and spares every starting replica a request for each of them.
+//! Each save repeats the earlier saves of its chain and so supersedes them. This costs a few
+//! kilobytes per save, but a starting replica needs only one request per chain.
 
 use std::collections::BTreeSet;
 
@@ -9,14 +9,15 @@ use dayfly_host::storage::Part;
 
 use super::object::Name;
 
-/// The most bytes that a save repeats. Beyond that it starts a new chain.
+/// Maximum number of bytes that a save repeats from earlier saves. Beyond this, it starts a new
+/// chain.
 const REPEATED_BYTES_MAX: usize = 16 << 10;
 
-/// The latest object that a replica has tried to store.
+/// The name and contents of the last object that this replica tried to upload.
 #[derive(Debug, Default)]
 pub(super) struct Chain {
     last: Option<Name>,
-    /// The keys of its parts, with their chunks if the object is small enough to repeat.
+    /// The keys of the object's parts, with their chunks if the object is small enough to repeat.
     parts: Vec<(String, Option<Vec<u8>>)>,
 }
 

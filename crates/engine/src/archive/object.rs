@@ -1,9 +1,9 @@
-//! The names and the bytes of objects.
+//! The key format and encoding of checkpoint objects.
 //!
-//! | key | object |
+//! | key | contents |
 //! |---|---|
 //! | `state-TIME-RANDOM-NUMBER` | a magic line, the SHA-256 of the rest, and a bundle of parts |
-//! | `claim-TIME-RANDOM` | empty; a replica began to merge at this time |
+//! | `claim-TIME-RANDOM` | empty; marks that a replica began a compaction at this time |
 
 use std::fmt;
 
@@ -16,21 +16,22 @@ use crate::world::{SystemWorld, World, system_now_ms};
 const MAGIC: &[u8] = b"dayfly-object-1\n";
 const HASH_LEN: usize = 32;
 
-/// The name of an object with parts. It contains the objects of its chain that have lower numbers, so nobody reads those.
+/// The key of a state object. An object supersedes all lower-numbered objects of its chain, so
+/// readers skip those.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Name {
-    /// When the chain began, in milliseconds since 1970, and random bits.
+    /// The chain id: its start time in milliseconds since the Unix epoch, and a random number.
     pub(super) chain: (u64, u64),
     number: u64,
 }
 
 impl Name {
-    /// The first of a new chain.
+    /// Returns the name of the first object of a new chain.
     pub(super) fn fresh() -> Self {
         Self { chain: (system_now_ms(), SystemWorld.random_u64()), number: 0 }
     }
 
-    /// The next of the same chain.
+    /// Returns the name of the next object in the same chain.
     pub(super) fn next(self) -> Self {
         Self { number: self.number + 1, ..self }
     }
@@ -47,12 +48,12 @@ impl fmt::Display for Name {
     }
 }
 
-/// The key of a new claim.
+/// Returns the key for a new compaction claim.
 pub(super) fn claim(now_ms: u64) -> String {
     claim_key([now_ms, SystemWorld.random_u64()])
 }
 
-/// When a claim was made; none for other keys.
+/// Returns the timestamp of a claim key, or `None` for any other key.
 pub(super) fn claimed_at(key: &str) -> Option<u64> {
     numbers(key.strip_prefix("claim-")?).filter(|numbers| claim_key(*numbers) == key).map(|[ms, _]| ms)
 }
@@ -74,7 +75,7 @@ pub(super) fn encode(parts: Vec<Part>) -> Bytes {
     bytes.into()
 }
 
-/// None if the bytes are not those that this version has written.
+/// Decodes an object. Returns `None` if it is corrupt or has an unknown format.
 pub(super) fn decode(bytes: Bytes) -> Option<Vec<Part>> {
     let (hash, rest) = bytes.strip_prefix(MAGIC)?.split_at_checked(HASH_LEN)?;
     (Sha256::digest(rest)[..] == *hash).then(|| bundle::decode(rest))?

@@ -1,4 +1,5 @@
-//! The stores of the clouds. Each is given its credentials: without any, `object_store` would ask the cloud's metadata address.
+//! Builds the `object_store` client for each cloud provider. Credentials are always passed
+//! explicitly, because `object_store` would otherwise query the instance metadata service.
 
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ fn no_retries() -> RetryConfig {
 
 type Opened = Result<Box<dyn ObjectStore>, Box<dyn std::error::Error>>;
 
-/// None: the scheme is unknown.
+/// Opens the store for a URL scheme, or returns `None` if the scheme is not supported.
 pub(crate) fn open(scheme: &str, bucket: &str, listing_timeout: ListingTimeout) -> Option<Opened> {
     match scheme {
         "s3" => Some(s3(bucket, listing_timeout)),
@@ -46,13 +47,14 @@ fn s3(bucket: &str, listing_timeout: ListingTimeout) -> Opened {
         .with_bucket_name(bucket)
         .with_region(region)
         .with_credentials(Arc::new(FoundCredentials))
-        // Not every store has it.
+        // Not every S3-compatible store supports bulk deletion.
         .with_disable_bulk_delete(true)
         .with_retry(no_retries())
         .with_http_connector(Transport::new(variable("AWS_CA_BUNDLE"), listing_timeout)?);
     let builder = match endpoint("AWS_ENDPOINT_URL_S3")?.or(endpoint("AWS_ENDPOINT_URL")?) {
         Some(endpoint) => builder.with_endpoint(endpoint),
-        // AWS's certificate does not cover names with dots.
+        // AWS's wildcard certificate does not cover bucket names with dots, so use path style for
+        // those.
         None => builder.with_virtual_hosted_style_request(!bucket.contains('.')),
     };
     Ok(Box::new(builder.build()?))
@@ -84,7 +86,8 @@ pub(crate) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Checked here, since `object_store` panics when it signs a request to a malformed URL.
+/// Reads and validates an endpoint URL from an environment variable, since `object_store` panics
+/// when it signs a request to a malformed URL.
 fn endpoint(name: &str) -> Result<Option<String>, String> {
     let is_url = |text: &str| {
         text.parse::<Uri>().is_ok() && url::Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https"))
@@ -95,7 +98,8 @@ fn endpoint(name: &str) -> Result<Option<String>, String> {
     }
 }
 
-/// Looks the keys up for each request, so that those in a file can be renewed.
+/// Looks up AWS credentials for every request, so that a credentials file can be rotated at run
+/// time.
 #[derive(Debug)]
 struct FoundCredentials;
 
@@ -107,7 +111,8 @@ impl CredentialProvider for FoundCredentials {
         let unfit = |reason: String| object_store::Error::Generic { store: "S3", source: reason.into() };
         let Credentials { access_key_id: key_id, secret_access_key: secret_key, session_token: token } =
             Credentials::find().map_err(unfit)?;
-        // They become headers.
+        // The key ID and session token are sent in HTTP headers, so they must be valid header
+        // values.
         if token.iter().chain([&key_id]).any(|text| !text.bytes().all(|byte| byte.is_ascii_graphic())) {
             return Err(unfit("the access key ID or session token contains a space or a line break".to_owned()));
         }

@@ -1,4 +1,4 @@
-//! Tells failures that a retry may fix from those that need an operator.
+//! Distinguishes transient object store failures, which are worth retrying, from permanent ones.
 
 use std::io;
 
@@ -26,18 +26,19 @@ impl Transient {
     }
 }
 
-/// Whether a request that got no complete response may succeed later: after a timeout, a refused or
-/// reset connection or a failed DNS lookup, but not after a TLS error or an oversized response.
+/// Returns whether a request that got no complete response may succeed later. Timeouts, connection
+/// errors and DNS failures are transient; TLS errors and oversized responses are not.
 pub(crate) fn is_transient(error: &ureq::Error) -> bool {
     match error {
-        // This is how rustls reports a certificate that it rejects.
+        // rustls reports a rejected certificate as `InvalidData`.
         ureq::Error::Io(error) => error.kind() != io::ErrorKind::InvalidData,
         ureq::Error::Tls(_) | ureq::Error::Rustls(_) | ureq::Error::BodyExceedsLimit(_) => false,
         _ => true,
     }
 }
 
-/// Returns the body if it is an XML document whose root is `Error`. A stored object never is.
+/// Returns the body if it is an XML document with the root element `Error`. Checkpoint objects
+/// never match, since they start with a magic line.
 fn error_document(body: &[u8]) -> Option<&str> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii_start();
     let text = body.starts_with(b"<").then(|| str::from_utf8(body).ok())??;

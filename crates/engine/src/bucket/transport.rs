@@ -1,4 +1,5 @@
-//! HTTP for `object_store`, by the client that the program has already. Its own would bring a second one, and a second TLS.
+//! An HTTP transport for `object_store` based on `ureq`, which the binary already includes. The
+//! default transport would add a second HTTP client and TLS stack.
 
 use std::error::Error;
 use std::net::IpAddr;
@@ -18,15 +19,17 @@ use ureq::{Agent, AsSendBody};
 
 use crate::bucket::transient::{Transient, is_transient};
 
-/// How long a request may take, and for how many bytes it gets a second more.
+/// Base timeout of a request. It grows by one second for every `BYTES_PER_SECOND_MIN` bytes
+/// transferred.
 const REQUEST_MAX: Duration = Duration::from_secs(5);
 const BYTES_A_SECOND_MIN: usize = 256 << 10;
-/// By how much an answer may be longer than expected: a page of a listing fits.
+/// How many bytes a response may exceed its expected size by. One page of a listing fits within
+/// this.
 const UNEXPECTED_BYTES_MAX: usize = 16 << 20;
-/// As many as a replica has requests under way.
+/// Number of idle connections to keep, enough for a replica's concurrent requests.
 const IDLE_CONNECTIONS: usize = 10;
 
-/// With a request: how long its answer will be.
+/// Request extension that carries the expected size of the response in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ExpectedBytes(pub(crate) usize);
 
@@ -49,14 +52,15 @@ impl ListingTimeout {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Transport {
-    /// Goes by the proxy of the environment, if there is one.
+    /// Client for non-loopback hosts, which uses the proxy configured in the environment, if any.
     remote: Agent,
     local: Agent,
     listing_timeout: ListingTimeout,
 }
 
 impl Transport {
-    /// One that trusts the authorities in this file (PEM), or the usual ones.
+    /// Creates a transport that trusts the CAs in the PEM file `authorities`, or the default web
+    /// roots.
     pub(crate) fn new(authorities: Option<String>, listing_timeout: ListingTimeout) -> Result<Self, String> {
         let roots = authorities.map_or(Ok(RootCerts::WebPki), |path| roots(&path))?;
         let config = || {
@@ -122,7 +126,7 @@ impl HttpService for Transport {
                     if is_transient(&error) { Transient(reason).into() } else { reason.into() }
                 }
             };
-        // `object_store` passes this kind on without retrying.
+        // `object_store` returns errors of kind `Unknown` without retrying them.
         Err(HttpError::new_boxed(HttpErrorKind::Unknown, cause))
     }
 }

@@ -1,4 +1,5 @@
-//! What a bus has beside the broker's queues: links, what they are to be told, and copies that are late.
+//! The state behind the in-process broker's lock: queues, connections with their pending events,
+//! and delayed messages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,23 +15,23 @@ use crate::contract::{Frame, Receipt, Verdict};
 use crate::world::{Chance, VirtualClock};
 
 type Name = Arc<str>;
-/// What the lock is around.
+/// The in-memory broker's queues, keyed by replica name.
 pub(super) type Queues = dayfly_host::memory_broker::Broker<Name, Bytes>;
 
-/// Names a link; never used twice.
+/// Identifies a connection. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LinkId(u64);
 
-/// A link that has its inbox.
+/// The connection that currently owns an inbox.
 struct LinkState {
     id: LinkId,
     wake: Arc<Notify>,
-    /// Outcomes that it has not heard of.
+    /// Publish outcomes not yet returned to the replica.
     receipts: Vec<Receipt>,
 }
 
 pub(super) enum Clock {
-    /// The time since the bus was made: a wall clock that jumps must not expire inboxes.
+    /// Monotonic time since the bus was created, so that a wall clock jump cannot expire inboxes.
     Monotonic(Instant),
     Virtual(VirtualClock),
 }
@@ -41,10 +42,10 @@ pub(super) struct State {
     faults: Faults,
     chance: Chance,
     links: BTreeMap<Name, LinkState>,
-    /// Why links have ended that have not heard so.
+    /// Errors of closed connections, kept until each has been reported to its replica.
     ended: BTreeMap<LinkId, BrokerError>,
     next_link: u64,
-    /// Copies under way, by the time of their arrival and the order of their departure.
+    /// Delayed messages, keyed by due time and then by publish order.
     delayed: BTreeMap<(Duration, u64), (Route<Name>, Message<Bytes>)>,
     next_departure: u64,
     stats: BusStats,
@@ -86,12 +87,13 @@ impl State {
         }
     }
 
-    /// How many links serve `anyone`.
+    /// Returns the number of consumers of the `anyone` queue.
     pub(super) fn servers(&self) -> usize {
         self.broker.consumers(Source::Anyone)
     }
 
-    /// All that the log has; none: there is no log. The bodies are shared.
+    /// Returns all messages in the broker log without copying their bodies, or `None` if there is
+    /// no log.
     pub(super) fn read_log(&self) -> Option<Vec<Bytes>> {
         let log = &self.broker.log;
         (self.broker.bounds.log_bytes > 0).then(|| log.read(log.span()).cloned().collect())
@@ -109,7 +111,7 @@ impl State {
         Some(sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size)))
     }
 
-    // Links.
+    // Connection management.
 
     pub(super) fn connect(&mut self, name: &Name, retention: Duration, wake: Arc<Notify>) -> (LinkId, usize) {
         self.end(name, BrokerError::TakenOver);
@@ -122,7 +124,7 @@ impl State {
         (id, backlog)
     }
 
-    /// Ends the link that has this inbox; whether there was one.
+    /// Closes the connection that owns the named inbox. Returns whether there was one.
     pub(super) fn end(&mut self, name: &str, error: BrokerError) -> bool {
         let Some((name, link)) = self.links.remove_entry(name) else { return false };
         link.wake.notify_one();
@@ -136,7 +138,7 @@ impl State {
         self.links.get(name).is_some_and(|link| link.id == id)
     }
 
-    /// Forgets a link, as if it had been cut.
+    /// Removes all state of a connection that was dropped.
     pub(super) fn disconnect(&mut self, id: LinkId, name: &str) {
         if self.has_inbox(id, name) {
             self.end(name, BrokerError::Unreachable("the broker connection was dropped".to_owned()));
@@ -144,7 +146,7 @@ impl State {
         self.ended.remove(&id);
     }
 
-    /// Does something at the broker for a link that has its inbox.
+    /// Runs `act` on the queues, provided that this connection still owns its inbox.
     pub(super) fn act(&mut self, id: LinkId, name: &str, act: impl FnOnce(&mut Queues, Duration)) {
         if self.has_inbox(id, name) {
             let now = self.now();
@@ -153,17 +155,17 @@ impl State {
         }
     }
 
-    /// Wakes the links for which there is something.
+    /// Wakes the connections that have messages to consume.
     fn wake_ready(&mut self) {
         for link in self.broker.ready().iter().filter_map(|name| self.links.get(name)) {
             link.wake.notify_one();
         }
     }
 
-    // What links do.
+    // Publishing and delivery.
 
     pub(super) fn publish(&mut self, id: LinkId, name: &str, frames: Vec<Frame>) {
-        // A broken link reports nothing: its replica counts what was under way as failed.
+        // A broken connection reports no outcomes. Its replica treats frames in flight as failed.
         if !self.has_inbox(id, name) {
             return;
         }
@@ -183,7 +185,7 @@ impl State {
         }
         self.wake_ready();
         if !self.delayed.is_empty() {
-            // Whoever waits has to know until when.
+            // Wake all connections so that they reset their timers for the delayed messages.
             self.links.values().for_each(|link| link.wake.notify_one());
         }
     }
@@ -217,29 +219,31 @@ impl State {
         if fails { Verdict::Failed } else { verdict.into() }
     }
 
-    /// When the next delayed copy arrives.
+    /// Returns the time at which the next delayed message is due.
     pub(super) fn next_due(&self) -> Option<Duration> {
         self.delayed.keys().next().map(|(due, _)| *due)
     }
 
-    /// For how long to wait for it; none: nothing is under way, or somebody moves the clock and tells of it.
+    /// Returns the time until the next delayed message is due. Returns `None` if there is none, or
+    /// if the clock is virtual and the caller polls explicitly.
     pub(super) fn until_due(&self) -> Option<Duration> {
         let due = self.next_due().filter(|_| matches!(self.clock, Clock::Monotonic(_)));
         due.map(|due| due.saturating_sub(self.now()))
     }
 
-    /// Lets delayed copies arrive whose time has come.
+    /// Enqueues the delayed messages that are due.
     pub(super) fn release_delayed(&mut self) {
         let now = self.now();
         while let Some(entry) = self.delayed.first_entry().filter(|entry| entry.key().0 <= now) {
             let (to, message) = entry.remove();
-            // Its frame was confirmed long ago; that a full queue refuses it now is one more way to lose it.
+            // Ignore the outcome. The frame was already confirmed, so rejection by a full queue is
+            // just another simulated loss.
             self.broker.publish(&to, &message, now, |_| 1);
         }
         self.wake_ready();
     }
 
-    /// What a link hears next.
+    /// Returns the next pending event of a connection, if any.
     pub(super) fn next_event(&mut self, id: LinkId, name: &Name) -> Option<LinkEvent> {
         if let Some(error) = self.ended.remove(&id) {
             return Some(LinkEvent::Broken(error));
@@ -253,7 +257,7 @@ impl State {
         let mut deliveries = Vec::new();
         let mut bytes = 0;
         while deliveries.len() < BATCH_MESSAGES_MAX {
-            // The first may be of any size.
+            // The first message of a batch is exempt from the size limit.
             let bytes_max = if deliveries.is_empty() { usize::MAX } else { BATCH_BYTES_MAX.saturating_sub(bytes) };
             let Some(delivery) = self.broker.take(name, bytes_max, now) else { break };
             let dayfly_host::memory_broker::Delivery { tag, source, message } = delivery;

@@ -1,10 +1,11 @@
-//! Stored state in a folder: a file for each part, named by its key.
+//! A checkpoint store in a directory, with one file per part, named after the part's key.
 //!
-//! Files are written beside their places, flushed to the disk, and then moved into place. Whoever opens the folder after an end in the midst
-//! of that goes on with it, so that the folder has either all of what was saved together, or what was there before.
+//! A save writes and syncs temporary files, creates a commit marker, and then renames the files
+//! into place. If the process crashes during the renames, the next open completes them, so each
+//! save is atomic.
 //!
-//! A file is replaced or removed only by a state that contains what is in it: one that was given the file's part, or that
-//! the part came from. What could not be read stays where it is, whatever the reason, and is read again at the next start.
+//! A file is replaced or removed only by a state that covers its contents, because the replica
+//! either loaded or wrote it. Unreadable files are left in place and tried again at the next start.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,38 +19,41 @@ use super::{Loaded, Vault, VaultError, failed};
 use crate::broker::BoxFuture;
 use crate::contract::Part;
 
-/// While this file is there, all parts of a save are on the disk, and some may still have to be moved into place. Parts are stored
-/// together or not at all: one may lack an entry since another has what replaced it.
+/// Name of the commit marker. While it exists, all parts of a save are on disk but some may still
+/// need renaming. Saves must be atomic, because one part may omit an entry that was superseded by
+/// an entry in another part.
 const COMMIT: &str = "commit";
 
-/// A vault in a folder of a file system. It can be open once at a time, in whichever process; clones are the same vault.
+/// A checkpoint store in a local directory. A lock prevents opening it twice, even from different
+/// processes. Clones share the same store.
 #[derive(Clone, Debug)]
 pub struct DirectoryVault(Arc<Directory>);
 
 #[derive(Debug)]
 struct Directory {
     lock: FolderLock,
-    /// The files that may be replaced and removed: the state that is stored here contains their parts. With each the hash
-    /// of its part, or none if it is not certain to be on the disk. Held locked while files are read or written; a
-    /// cancelled store goes on.
+    /// The files that the replica's state covers and that may therefore be replaced or removed,
+    /// each with its part's hash (`None` if it may not be on disk). The lock is held during all
+    /// file I/O, because a save keeps running if its future is cancelled.
     contained: Mutex<Files>,
 }
 
 type Files = BTreeMap<Name, Option<Hash>>;
 
 impl DirectoryVault {
-    /// Opens a folder, and makes it if it is not there. Blocks for as long as the disk takes.
+    /// Opens a directory, creating it if needed. This call blocks on disk I/O.
     ///
     /// # Errors
-    /// It is open already, here or in another process, which the text names; or it cannot be made or read.
+    /// Fails if the directory cannot be created or read, or if it is already open. In that case the
+    /// message names the process that holds it.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, VaultError> {
         Self::locked(FolderLock::take(path)?)
     }
 
-    /// As [`DirectoryVault::open`]; none if it is open already.
+    /// Like [`DirectoryVault::open`], but returns `None` if the directory is already open.
     ///
     /// # Errors
-    /// It cannot be made or read.
+    /// Fails if the directory cannot be created or read.
     pub fn try_open(path: &Path) -> Result<Option<Self>, VaultError> {
         FolderLock::try_take(path)?.map(Self::locked).transpose()
     }
@@ -58,14 +62,15 @@ impl DirectoryVault {
         let directory = Directory { lock, contained: Mutex::default() };
         finish(directory.path()).map_err(|error| failed(directory.path(), "cannot be written", &error))?;
         for torn in directory.files(TORN)? {
-            // One that stays takes room, and is written over when its part is stored.
+            // Ignore errors: a leftover temporary file is overwritten when its part is next stored.
             let _ = fs::remove_file(torn);
         }
         Ok(Self(Arc::new(directory)))
     }
 
-    /// Whether there is stored state in a folder, or was: a lock, and beside it parts or nothing; or parts that were copied without the
-    /// lock. Nothing is changed by looking.
+    /// Returns whether a directory is a checkpoint store, without modifying it. It must contain a
+    /// lock file with parts or no other data, or valid parts that were copied without the lock
+    /// file.
     pub fn is_at(path: &Path) -> bool {
         let is_left = |path: PathBuf| {
             path.ends_with(LOCK) || path.ends_with(COMMIT) || path.extension().is_some_and(|found| found == TORN)
@@ -75,31 +80,35 @@ impl DirectoryVault {
         path.join(LOCK).is_file() && (Self::has_parts(path) || is_empty()) || holds_sound(path)
     }
 
-    /// Whether there are files of parts in a folder.
+    /// Returns whether a directory contains any part files.
     pub fn has_parts(path: &Path) -> bool {
         let is_part = |path: PathBuf| path.extension().is_some_and(|found| found == PART) && Name::of(&path).is_some();
         fs::read_dir(path).is_ok_and(|all| all.filter_map(Result::ok).any(|entry| is_part(entry.path())))
     }
 
-    /// The folder.
+    /// Returns the path of the directory.
     pub fn path(&self) -> &Path {
         self.0.path()
     }
 
-    /// Writes and removes a file, to see whether anything can be stored here. Blocks for as long as the disk takes.
+    /// Checks that the directory is writable by writing and removing a file. This call blocks on
+    /// disk I/O.
     ///
     /// # Errors
-    /// It cannot; the text names the folder and the reason.
+    /// Fails with the path and the reason if the directory is not writable.
     pub fn try_writing(&self) -> Result<(), VaultError> {
         self.0.lock.try_writing()
     }
 
-    /// Stores all parts of a state that was given everything that these other folders could give, and clears them: files
-    /// that hold what is to be stored get a name here, theirs are removed, and folders in which nothing is left as well.
-    /// Gives what could not be removed, which does no harm to whoever loads it again.
+    /// Stores all parts of a state that has absorbed the stores in `others`, and then clears those
+    /// stores.
+    ///
+    /// Identical files are hard-linked instead of rewritten. Directories left empty are removed.
+    /// Returns the errors from clearing, which are harmless because leftover parts can be loaded
+    /// again.
     ///
     /// # Errors
-    /// As [`Vault::store`]. Then nothing was removed.
+    /// Fails like [`Vault::store`], in which case nothing has been removed.
     pub async fn store_all(&self, parts: Vec<Part>, others: Vec<Self>) -> Result<Vec<VaultError>, VaultError> {
         self.blocking(move |directory| {
             directory.store(&parts, &others)?;
@@ -108,7 +117,8 @@ impl DirectoryVault {
         .await
     }
 
-    /// Has the file of a part that was loaded stay, since the state does not contain it. None if there is no such file.
+    /// Protects a loaded part's file from being replaced, because the replica's state does not
+    /// cover it. Returns its path, or `None` if there is no such file.
     pub fn keep(&self, part: &Part) -> Option<PathBuf> {
         let mut contained = self.0.contained();
         let name = find(&contained, &part.key, &file::hash(&part.chunk))?;
@@ -116,7 +126,7 @@ impl DirectoryVault {
         Some(name.within(self.path(), PART))
     }
 
-    /// Does something with the disk, beside the tasks of the runtime.
+    /// Runs file I/O on tokio's blocking thread pool.
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Directory) -> Result<T, VaultError> + Send + 'static,
@@ -156,11 +166,12 @@ impl Directory {
     }
 
     fn contained(&self) -> MutexGuard<'_, Files> {
-        // An entry changes with its file or after it, so a panic in between leaves a file that is not replaced.
+        // Ignoring poisoning is safe. Entries are updated after their files, so a panic can only
+        // leave a file that is never replaced.
         self.contained.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The files with this extension, in the order of their names.
+    /// Returns the files with the given extension, sorted by name.
     fn files(&self, extension: &str) -> Result<Vec<PathBuf>, VaultError> {
         let unreadable = |error| failed(self.path(), "cannot be read", &error);
         let mut files = Vec::new();
@@ -176,7 +187,7 @@ impl Directory {
 
     fn load(&self) -> Result<Loaded, VaultError> {
         let mut contained = self.contained();
-        // Whoever asks has nothing yet.
+        // The caller starts from an empty state, which covers no file yet.
         contained.clear();
         let mut loaded = Loaded::default();
         for path in self.files(PART)? {
@@ -197,7 +208,7 @@ impl Directory {
         Ok(loaded)
     }
 
-    /// Stores parts, all or none. What stands here with the same bytes is not written again.
+    /// Stores parts atomically, skipping those that are already on disk with the same contents.
     fn store(&self, parts: &[Part], others: &[DirectoryVault]) -> Result<(), VaultError> {
         if let Some(part) = parts.iter().find(|part| !file::is_key(&part.key)) {
             return Err(VaultError(format!("{:?} is not a valid key for a checkpoint part", part.key)));
@@ -216,7 +227,7 @@ impl Directory {
         find(contained, &part.key, hash).is_some_and(|name| file::is_there(&name.within(self.path(), PART), part))
     }
 
-    /// Puts parts into their places: all are on the disk before the first one is moved there.
+    /// Writes and syncs all parts as temporary files, and only then renames them into place.
     fn put(&self, contained: &mut Files, parts: &[(&Part, Hash)], others: &[DirectoryVault]) -> io::Result<()> {
         let (mut names, mut files) = (Vec::with_capacity(parts.len()), Vec::new());
         let mut prepare = || {
@@ -232,17 +243,19 @@ impl Directory {
         };
         if let Err(error) = prepare() {
             for (name, _) in &names {
-                // It takes room on a disk that may be full; if it stays, the next start removes it.
+                // Free the space, since the disk may be full. If this fails, the next start removes
+                // the file.
                 let _ = fs::remove_file(name.within(self.path(), TORN));
             }
             return Err(error);
         }
         File::create(self.path().join(COMMIT))?.sync_all()?;
-        // Names are the folder's content: they too have to reach the disk before anything counts as stored.
+        // Sync the directory too, so that the new file names are durable before the renames begin.
         File::open(self.path())?.sync_all()?;
         finish(self.path())?;
         for (name, hash) in names {
-            // What was stored beside a file that could not be read and now was.
+            // Remove other loaded files with this key. Duplicates arise when a part was stored
+            // while its original file was unreadable.
             let beside: Vec<Name> = of_key(contained, &name.key).map(|(other, _)| other.clone()).collect();
             for other in beside.into_iter().filter(|other| *other != name) {
                 if fs::remove_file(other.within(self.path(), PART)).is_ok() {
@@ -254,7 +267,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Where a part of this key goes: not where a file is that nobody has read.
+    /// Chooses the file name for a key, skipping existing files that the replica has not loaded.
     fn place(&self, contained: &Files, key: &str) -> io::Result<Name> {
         let mut name = Name { key: key.to_owned(), number: 0 };
         while !contained.contains_key(&name) {
@@ -267,7 +280,7 @@ impl Directory {
         Ok(name)
     }
 
-    /// Gives the file of this part, if it is here, another name there.
+    /// Hard-links this directory's copy of a part to `place`. Returns whether that succeeded.
     fn lend(&self, part: &Part, hash: &Hash, place: &Path) -> bool {
         let contained = self.contained();
         let Some(name) = find(&contained, &part.key, hash) else { return false };
@@ -292,7 +305,8 @@ impl Directory {
         Ok(())
     }
 
-    /// Removes the files whose parts are stored elsewhere, and the folder if nothing else is in it.
+    /// Removes the files whose parts are now stored elsewhere, and then the directory if it is
+    /// empty.
     fn clear(&self) -> Result<(), VaultError> {
         let mut contained = self.contained();
         while let Some((name, _)) = contained.pop_first() {
@@ -310,13 +324,14 @@ impl Directory {
     }
 }
 
-/// Whether there is a file of a part in a folder, by what it begins with: others call theirs `.part` too.
+/// Returns whether a directory contains a part file with the right magic bytes. Other programs use
+/// the `.part` extension too.
 fn holds_sound(folder: &Path) -> bool {
     let is_sound = |path: PathBuf| Name::of(&path).is_some() && file::begins_as_part(&path);
     fs::read_dir(folder).is_ok_and(|all| all.filter_map(Result::ok).any(|entry| is_sound(entry.path())))
 }
 
-/// Moves the parts of a save into place that are all on the disk.
+/// Completes a committed save by renaming its temporary files into place.
 fn finish(folder: &Path) -> io::Result<()> {
     let commit = folder.join(COMMIT);
     if !commit.exists() {
@@ -332,13 +347,13 @@ fn finish(folder: &Path) -> io::Result<()> {
     fs::remove_file(commit)
 }
 
-/// The files of a key.
+/// Returns all files that belong to a key.
 fn of_key<'a>(files: &'a Files, key: &'a str) -> impl Iterator<Item = (&'a Name, &'a Option<Hash>)> {
     let first = Name { key: key.to_owned(), number: 0 };
     files.range(first..).take_while(move |(name, _)| name.key == key)
 }
 
-/// The file that holds a part with this hash.
+/// Returns the name of the file that holds the part with this key and hash.
 fn find(files: &Files, key: &str, hash: &Hash) -> Option<Name> {
     of_key(files, key).find(|(_, held)| held.as_ref() == Some(hash)).map(|(name, _)| name.clone())
 }

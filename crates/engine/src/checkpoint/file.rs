@@ -1,4 +1,4 @@
-//! The files of a folder that holds parts: their names, their bytes, and how many are flushed to the disk at a time.
+//! The names and format of checkpoint part files, and how they are synced to disk.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -8,31 +8,33 @@ use sha2::{Digest, Sha256};
 
 use crate::contract::Part;
 
-/// What a part's file begins with: the form's version.
+/// The first bytes of every part file, including the format version.
 const MAGIC: &[u8] = b"dayfly-part-1\n";
 const HASH_LEN: usize = 32;
-/// How a part's file is called: its key and this.
+/// File extension of a stored part.
 pub(super) const PART: &str = "part";
-/// Of a file that is being written. What has this name when the folder is opened was left by a crash.
+/// File extension of a part that is still being written. Any such file found on opening was left by
+/// a crash.
 pub(super) const TORN: &str = "torn";
-/// The longest key of the contract.
+/// Maximum length of a part key, as specified in `wit/`.
 const KEY_LEN_MAX: usize = 64;
-/// More files than this are flushed together with whatever else their file system has not written yet, which is one wait
-/// for the disk instead of one a file.
+/// Above this number of files, the whole file system is synced once instead of each file
+/// separately.
 const FLUSHED_SINGLY_MAX: usize = 16;
 
-/// Tells parts apart, and broken ones from sound ones.
+/// SHA-256 of a part's contents, used to identify the part and to detect corruption.
 pub(super) type Hash = [u8; HASH_LEN];
 
 pub(super) fn hash(chunk: &[u8]) -> Hash {
     Sha256::digest(chunk).into()
 }
 
-/// Between key and number. Earlier versions, to which it is a part of the key, load such a file as well.
+/// Separator between key and number in a file name. Older versions treat it as part of the key, so
+/// they can still load the file.
 const NUMBERED: &str = "--";
 
-/// The name of a part's file: `KEY.part`, or `KEY--N.part` where the names before it belong to files that could not be
-/// read.
+/// The name of a part file: `KEY.part`, or `KEY--N.part` if the lower-numbered names are taken by
+/// unreadable files.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Name {
     pub key: String,
@@ -40,7 +42,7 @@ pub(super) struct Name {
 }
 
 impl Name {
-    /// The name of this file; none if a part has no such name.
+    /// Parses a file name, or returns `None` if it is not a valid name for a part.
     pub fn of(path: &Path) -> Option<Self> {
         let stem = path.file_stem()?.to_str()?;
         let numbered = stem.rsplit_once(NUMBERED).and_then(|(key, number)| {
@@ -51,7 +53,7 @@ impl Name {
         is_key(key).then(|| Self { key: key.to_owned(), number })
     }
 
-    /// Where a file of this name and extension is in a folder.
+    /// Returns the path of the file with this name and `extension` in a directory.
     pub fn within(&self, folder: &Path, extension: &str) -> PathBuf {
         let Self { key, number } = self;
         folder.join(match number {
@@ -61,20 +63,21 @@ impl Name {
     }
 }
 
-/// Keys become names of files, so nothing else may pass for one.
+/// Returns whether `key` is a valid part key. Keys become file names, so only safe characters are
+/// allowed.
 pub(super) fn is_key(key: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     (1..=KEY_LEN_MAX).contains(&key.len()) && key.bytes().all(allowed)
 }
 
-/// The part in a file and its hash; none if its bytes are not those that were written.
+/// Parses a part file and returns the part with its hash, or `None` if the file is corrupt.
 pub(super) fn parse(name: &Name, bytes: &[u8]) -> Option<(Part, Hash)> {
     let (written, chunk) = bytes.strip_prefix(MAGIC)?.split_at_checked(HASH_LEN)?;
     let hash = hash(chunk);
     (hash.as_slice() == written).then(|| (Part { key: name.key.clone(), chunk: chunk.to_vec() }, hash))
 }
 
-/// Whether this is a file of a part, as its name and its first bytes say.
+/// Returns whether a file has the extension and the magic bytes of a part file.
 pub(super) fn begins_as_part(path: &Path) -> bool {
     let mut begin = [0; MAGIC.len()];
     let is_file =
@@ -82,30 +85,32 @@ pub(super) fn begins_as_part(path: &Path) -> bool {
     is_file && File::open(path).and_then(|mut file| file.read_exact(&mut begin)).is_ok() && begin == *MAGIC
 }
 
-/// Whether a file is there that is as long as that of this part.
+/// Returns whether a file exists at `path` with the size expected for this part.
 pub(super) fn is_there(path: &Path, part: &Part) -> bool {
     let length = (MAGIC.len() + HASH_LEN + part.chunk.len()) as u64;
     fs::metadata(path).is_ok_and(|found| found.is_file() && found.len() == length)
 }
 
-/// Writes files of a folder and flushes them to the disk. After an error some of them may be there.
+/// Writes part files and syncs them to disk. After an error, some of the files may exist.
 pub(super) fn write_all(folder: &Path, files: &[(PathBuf, &Part, Hash)]) -> io::Result<()> {
     let together = files.len() > FLUSHED_SINGLY_MAX;
-    // Opened before anything is written: it sees errors of writes that came after it.
+    // Open the directory first, because `syncfs` only reports write errors that occur after the
+    // open.
     let opened = File::open(folder)?;
     files.iter().try_for_each(|(path, part, hash)| write(path, part, hash, !together))?;
     if together { flush_together(&opened, files) } else { Ok(()) }
 }
 
 fn write(path: &Path, part: &Part, hash: &Hash, flush: bool) -> io::Result<()> {
-    // What was left there can be a second name of another folder's file, which must not change.
+    // Unlink any leftover file instead of truncating it, since it may be a hard link into another
+    // directory.
     let _ = fs::remove_file(path);
     let mut file = File::create_new(path)?;
     file.write_all(&[MAGIC, hash, &part.chunk].concat())?;
     if flush { file.sync_all() } else { Ok(()) }
 }
 
-/// Flushes the file system of this folder.
+/// Syncs the whole file system that contains the directory.
 #[cfg(target_os = "linux")]
 fn flush_together(folder: &File, _: &[(PathBuf, &Part, Hash)]) -> io::Result<()> {
     Ok(rustix::fs::syncfs(folder)?)

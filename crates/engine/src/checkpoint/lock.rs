@@ -1,4 +1,5 @@
-//! Whose a folder is: a lock that a process holds for as long as it uses the folder, and who holds it, for people.
+//! An exclusive lock on a data directory, and a way to identify the process that holds it for error
+//! messages.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::Write;
@@ -6,15 +7,17 @@ use std::path::{Path, PathBuf};
 
 use super::{VaultError, failed};
 
-/// The file whose lock makes a folder a process's own. It contains the id of the process that locked it last, and how the folder was
-/// called when it was made: so a copy can be told from what it was made of.
+/// Name of the lock file. It contains the PID of the last holder and the directory's original name,
+/// which distinguishes a copied directory from the original.
 pub(super) const LOCK: &str = "lock";
-/// The file that is written to see whether a folder can be written.
+/// Name of the temporary file used to check that a directory is writable.
 const TRIAL: &str = "trial.torn";
-/// As long as the longest value: with less room a folder can hardly store anything.
+/// Size of the test file, equal to the largest value. With less free space, the directory is
+/// unusable in practice.
 const TRIAL_BYTES: usize = 64 * 1024;
 
-/// A folder that no other process uses. The system gives the lock up when the process ends, however it does.
+/// An exclusive lock on a directory. The operating system releases it when the process exits, even
+/// after a crash.
 #[derive(Debug)]
 pub struct FolderLock {
     path: PathBuf,
@@ -22,20 +25,22 @@ pub struct FolderLock {
 }
 
 impl FolderLock {
-    /// Makes the folder if it is not there, and locks it.
+    /// Locks a directory, creating it if needed.
     ///
     /// # Errors
-    /// It is in use, and the text names the process; or it cannot be made or written.
+    /// Fails if the directory cannot be created or written, or if it is in use. In that case the
+    /// message names the process that holds it.
     pub fn take(path: impl Into<PathBuf>) -> Result<Self, VaultError> {
         let path = path.into();
         Self::try_take(&path)?
             .ok_or_else(|| VaultError(format!("{} is in use by {}", path.display(), holder(&path.join(LOCK)))))
     }
 
-    /// As [`FolderLock::take`]; none if the folder is in use.
+    /// Like [`FolderLock::take`], but returns `None` if the directory is in use.
     ///
     /// # Errors
-    /// It cannot be made or written, or a file of somebody else has the lock's name.
+    /// Fails if the directory cannot be created or written, or if an unrelated file has the lock
+    /// file's name.
     pub fn try_take(path: &Path) -> Result<Option<Self>, VaultError> {
         limits_are_errors();
         fs::create_dir_all(path).map_err(|error| failed(path, "cannot be created", &error))?;
@@ -44,7 +49,7 @@ impl FolderLock {
             Ok(bytes) => Written::parse(&bytes).ok_or_else(|| {
                 VaultError(format!("{} is not a Dayfly lock file: use a different directory", lock_path.display()))
             })?,
-            // It is new, or whatever is wrong with it shows when it is opened.
+            // The lock file is new, or else opening it below reports the problem.
             Err(_) => Written { pid: None, name: name_of(path) },
         };
         let file = OpenOptions::new().create(true).truncate(false).write(true).open(&lock_path);
@@ -54,20 +59,21 @@ impl FolderLock {
             Err(TryLockError::WouldBlock) => return Ok(None),
             Err(TryLockError::Error(error)) => return Err(failed(&lock_path, "cannot be locked", &error)),
         }
-        // Only for people: on a full disk the lock holds all the same.
+        // Ignore write errors: the contents are informational, and the lock works even on a full
+        // disk.
         let _ = file.set_len(0).and_then(|()| writeln!(file, "{} {}", std::process::id(), written.name));
         Ok(Some(Self { path: path.to_owned(), _file: file }))
     }
 
-    /// The folder.
+    /// Returns the path of the locked directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Writes a file, flushes it to the disk and removes it: whether anything can be stored here.
+    /// Checks that the directory is writable by writing, syncing and removing a file.
     ///
     /// # Errors
-    /// It cannot; the text names the folder and the reason.
+    /// Fails with the path and the reason if the directory is not writable.
     pub fn try_writing(&self) -> Result<(), VaultError> {
         let trial = self.path.join(TRIAL);
         let written = File::create(&trial).and_then(|mut file| {
@@ -79,7 +85,8 @@ impl FolderLock {
     }
 }
 
-/// How a folder was called when it was made. None: it is no folder of ours, or an earlier version made it, which did not note that.
+/// Returns the name that a data directory had when it was created. Returns `None` if it is not a
+/// Dayfly directory, or if an older version created it without recording the name.
 pub fn first_name(path: &Path) -> Option<String> {
     Written::parse(&fs::read(path.join(LOCK)).ok()?).map(|written| written.name).filter(|name| !name.is_empty())
 }
@@ -88,16 +95,16 @@ fn name_of(path: &Path) -> String {
     path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
 }
 
-/// What a lock's file says.
+/// The parsed contents of a lock file.
 #[derive(Debug, Default, PartialEq)]
 struct Written {
-    /// None if it is empty.
+    /// PID of the last holder, or `None` if the file is empty.
     pid: Option<u32>,
     name: String,
 }
 
 impl Written {
-    /// None for a text that no version has written.
+    /// Parses a lock file, or returns `None` if no Dayfly version could have written it.
     fn parse(bytes: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(bytes).ok()?.trim_end_matches('\n');
         if text.is_empty() {
@@ -108,19 +115,20 @@ impl Written {
     }
 }
 
-/// Where the size of files is limited (`ulimit -f`), has a write beyond it fail. Without this the system ends the process.
+/// Ignores `SIGXFSZ`, so that exceeding the file size limit (`ulimit -f`) fails the write instead
+/// of killing the process.
 fn limits_are_errors() {
     #[cfg(unix)]
-    // SAFETY: it installs no handler, so nothing of ours runs at a signal.
+    // SAFETY: `SIG_IGN` installs no handler, so no code runs in signal context.
     unsafe {
         libc::signal(libc::SIGXFSZ, libc::SIG_IGN);
     }
 }
 
-/// The process that holds the lock of a file, as far as the system or the file tells.
+/// Describes the process that holds a lock, using `/proc/locks` or else the PID in the lock file.
 fn holder(lock: &Path) -> String {
     let written = fs::read(lock).ok().and_then(|bytes| Written::parse(&bytes)?.pid);
-    // The system lists the locks of the processes that can be seen from here.
+    // `/proc/locks` lists only processes that are visible in this PID namespace.
     let listed = fs::read_to_string("/proc/locks").ok().map(|locks| owners(&locks, lock));
     let seen = listed.as_ref().and_then(|pids| pids.iter().find(|pid| Some(**pid) == written).or(pids.first()));
     match (seen, written) {
@@ -134,8 +142,8 @@ fn holder(lock: &Path) -> String {
     }
 }
 
-/// Who holds the lock of this file, by Linux's list of locks. Its lines are
-/// `1: FLOCK  ADVISORY  WRITE 4242 fd:01:5308428 0 EOF`.
+/// Returns the PIDs that hold a lock on the file, given the contents of `/proc/locks`. Its lines
+/// look like `1: FLOCK  ADVISORY  WRITE 4242 fd:01:5308428 0 EOF`.
 #[cfg(unix)]
 fn owners(locks: &str, lock: &Path) -> Vec<u32> {
     use std::os::unix::fs::MetadataExt;
@@ -144,7 +152,8 @@ fn owners(locks: &str, lock: &Path) -> Vec<u32> {
     let owner = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [_, "FLOCK", _, _, pid, place, ..] = fields[..] else { return None };
-        // Some file systems show another device here than they tell of their files, so only the inode is compared.
+        // Compare only the inode, because some file systems report a different device here than in
+        // `stat`.
         (place.rsplit(':').next() == Some(&inode)).then(|| pid.parse().ok())?
     };
     locks.lines().filter_map(owner).collect()
@@ -155,7 +164,8 @@ fn owners(_: &str, _: &Path) -> Vec<u32> {
     Vec::new()
 }
 
-/// The program and its command (`dayfly up`), where the system tells. Arguments are left out: they may hold passwords.
+/// Returns a process's program name and subcommand, such as `dayfly up`, if available. Other
+/// arguments are omitted because they may contain passwords.
 fn command(pid: u32) -> Option<String> {
     let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let mut words = line.split(|byte| *byte == 0).map(String::from_utf8_lossy);

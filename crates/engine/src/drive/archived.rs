@@ -1,4 +1,5 @@
-//! Stored state in an object store. Loading and tidying are tasks beside the loop, and have the loop call the component for them.
+//! Connects the event loop to checkpoints in an object store. Loading and cleanup run as background
+//! tasks, which send their component calls to the event loop.
 
 use std::sync::Arc;
 
@@ -15,34 +16,34 @@ use crate::contract::{self, Saved};
 use crate::instance::unfit;
 use crate::lost::CallError;
 
-/// Listings are billed like uploads. So tidying lists the store only after this many bytes of
-/// changes or this many rounds, and otherwise just deletes the replica's own superseded objects.
+/// Listings are billed like uploads, so cleanup lists the store only after this many bytes of
+/// changes or this many rounds. Otherwise it just deletes the replica's own superseded objects.
 const UNLISTED_BYTES_MAX: usize = 64 << 10;
 const UNLISTED_ROUNDS_MAX: u32 = 60;
-/// After so many saves the store is tidied, although no periodic save is due.
+/// Number of saves after which cleanup runs even if no periodic save is due.
 const UNTIDY_SAVES_MAX: u32 = 32;
-/// How many bytes of parts are joined in one go during the load.
+/// Maximum bytes of parts joined per event loop call during the initial load.
 const JOINED_BYTES: usize = 1 << 20;
 
-/// The store of one incarnation. Dropping it ends its task.
+/// The object store state of one replica incarnation. Dropping it aborts its background task.
 pub(super) struct Archived {
     archive: Arc<Archive>,
     /// The version of the state from which the component's next delta starts.
     journal_version: Option<u64>,
     errand: Option<Errand>,
-    /// There may be something to delete or to merge.
+    /// Whether there may be objects to delete or compact.
     is_untidy: bool,
-    /// Tidying is to follow the present save.
+    /// Whether cleanup should run after the current save.
     is_tidying_due: bool,
-    /// How many saves there were since tidying last began.
+    /// Number of saves since the last cleanup began.
     saves: u32,
-    /// How many rounds of tidying were due since the first save after the last listing.
+    /// Number of cleanup rounds since the first save that followed the last listing.
     unlisted_rounds: u32,
-    /// `folding.generation` at the last listing.
+    /// The value of `folding.generation` at the last listing.
     generation: u64,
 }
 
-/// A task that loads or tidies. It gives whether the store is tidy.
+/// A background task that loads or cleans up the store. It returns `true` if no cleanup remains.
 struct Errand {
     task: JoinHandle<Result<bool, VaultError>>,
     calls: mpsc::Receiver<Call>,
@@ -54,20 +55,20 @@ impl Drop for Errand {
     }
 }
 
-/// A save that has not begun.
+/// A future that performs a save once it is polled.
 pub(super) type Work = BoxFuture<'static, Result<(), VaultError>>;
 
-/// Gets the component, and the version of its state that is stored.
+/// A closure that the event loop runs with the component and the last saved version of its state.
 type Call = Box<dyn FnOnce(&mut Component, u64) -> Result<(), End> + Send>;
 
-/// What the task wants of the loop.
+/// A message from the background task: a component call to run, or the task's result.
 pub(super) enum Step {
     Call(Call),
     Done(Result<bool, VaultError>),
 }
 
 impl Archived {
-    /// Begins to load.
+    /// Starts loading the checkpoints in the background.
     pub(super) fn load(objects: Arc<dyn Objects>) -> Self {
         let archive = Arc::new(Archive::new(objects));
         let (loading, (sender, calls)) = (Arc::clone(&archive), mpsc::channel(1));
@@ -90,7 +91,7 @@ impl Archived {
         self.errand.is_some()
     }
 
-    /// Waits for the task that loads or tidies. It is cancel safe.
+    /// Waits for the next message from the background task. This method is cancel safe.
     pub(super) async fn next(&mut self) -> Step {
         let Some(errand) = &mut self.errand else { return std::future::pending().await };
         match errand.calls.recv().await {
@@ -99,7 +100,8 @@ impl Archived {
         }
     }
 
-    /// Completes the load. Returns the problems with single objects.
+    /// Completes the initial load. Returns the errors for individual objects that could not be
+    /// loaded.
     pub(super) fn finish_load(
         &mut self,
         component: &mut Component,
@@ -107,12 +109,14 @@ impl Archived {
         saved_version: &mut u64,
     ) -> Result<Vec<VaultError>, End> {
         self.errand = None;
-        // Checked first, since a missing key explains more than the failure that it causes.
+        // Check the keys first, since a missing cluster key is a clearer error than the load
+        // failure that it causes.
         if component.instance.check_cluster_keys()? {
             self.archive.replace_all();
         }
         outcome.map_err(|error| unfit(error.0))?;
-        // A replica that has been awake may have merged more than the store has.
+        // Treat the loaded state as saved only if the replica has never been awake. Otherwise it
+        // may hold data that the store lacks.
         if component.driver.wakes() == 0 {
             *saved_version = component.instance.save(u64::MAX)?.version;
             component.instance.reset_journal()?;
@@ -121,7 +125,7 @@ impl Archived {
         Ok(self.archive.unread())
     }
 
-    /// Completes a round of tidying. Returns the problems that remain.
+    /// Completes a round of cleanup and returns the remaining errors.
     pub(super) fn finish_tidying(&mut self, outcome: Result<bool, VaultError>) -> Vec<VaultError> {
         self.errand = None;
         self.is_untidy |= outcome != Ok(true);
@@ -132,13 +136,13 @@ impl Archived {
         problems
     }
 
-    /// Makes tidying follow the next successful save.
+    /// Schedules a cleanup after the next successful save.
     pub(super) fn want_tidying(&mut self, is_shutdown: bool) {
         self.is_tidying_due = true;
         self.is_untidy |= is_shutdown && self.archive.added_bytes() > 0;
     }
 
-    /// How the parts that have changed are stored; none if there is nothing to do.
+    /// Returns a future that uploads the changed parts, or `None` if nothing changed.
     pub(super) fn append(
         &mut self,
         component: &mut Component,
@@ -148,7 +152,8 @@ impl Archived {
         if parts.is_empty() {
             return Ok(None);
         }
-        // After a failed save, or a move to another instance, the delta lacks unstored changes.
+        // After a failed save or instance recycling, the delta would miss unsaved changes, so it is
+        // not used.
         let is_contiguous = self.journal_version.replace(version) == Some(saved_version);
         let delta = component.instance.take_journal()?.filter(|_| is_contiguous).map(shelved);
         self.saves += 1;
@@ -156,7 +161,8 @@ impl Archived {
         Ok(Some(Box::pin(async move { archive.append(shelved(parts), delta).await })))
     }
 
-    /// Begins to tidy, if that is due. Only a replica that is complete may be handed stored parts.
+    /// Starts a cleanup if one is due. The replica must have finished bootstrapping, because
+    /// cleanup may join stored parts into its state.
     pub(super) fn tidy_if_due(&mut self, component: &mut Component) -> Result<(), End> {
         let is_due = self.is_tidying_due || self.saves >= UNTIDY_SAVES_MAX;
         if !is_due || self.errand.is_some() || !component.driver.is_complete() {
@@ -176,7 +182,8 @@ impl Archived {
             tokio::spawn(async move { archive.tidy(&Caller { calls: sender, is_loading: false }).await })
         } else if has_saved {
             tokio::spawn(async move {
-                // The loop takes the closing of the channel for the end of the task.
+                // Keep the sender alive, because the event loop treats a closed channel as the end
+                // of the task.
                 let _sender = sender;
                 archive.prune().await.map(|()| true)
             })
@@ -188,7 +195,7 @@ impl Archived {
     }
 }
 
-/// A task's way to the component.
+/// Lets a background task call the component through the event loop.
 struct Caller {
     calls: mpsc::Sender<Call>,
     is_loading: bool,
@@ -206,7 +213,7 @@ impl Caller {
             }
             Ok(())
         };
-        // A call that is not carried out drops its answer.
+        // If the call is not executed, its response sender is dropped and the `await` below fails.
         let _ = self.calls.send(Box::new(call)).await;
         answered.await.map_err(|_| VaultError("the replica does not have the complete state".to_owned()))
     }
@@ -214,7 +221,8 @@ impl Caller {
 
 impl Holder for Caller {
     async fn join(&self, parts: Vec<Part>) -> Result<Option<String>, VaultError> {
-        // Clients must not see half of a save. During the load there are none, and frames have to go out meanwhile.
+        // Join an object in one call, so that clients never see half of a save. The initial load
+        // has no clients, so it uses smaller steps that let frames be published in between.
         let bytes_max = if self.is_loading { JOINED_BYTES } else { usize::MAX };
         let (mut parts, mut refusal) = (parts.into_iter().peekable(), None);
         while parts.peek().is_some() {
@@ -245,7 +253,7 @@ fn shelved(parts: Vec<contract::Part>) -> Vec<Part> {
     parts.into_iter().map(|part| Part { key: part.key, chunk: part.chunk }).collect()
 }
 
-/// Joins parts, and gives the reason if one was refused.
+/// Joins parts into the component's state. Returns the reason if it rejected one.
 fn join(component: &mut Component, parts: Vec<Part>) -> Result<Option<String>, End> {
     let mut refusal = None;
     for Part { key, chunk } in parts {

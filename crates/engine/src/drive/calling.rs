@@ -1,4 +1,4 @@
-//! The calls of triggers: each on a thread of its own, while the replica goes on.
+//! Runs the webhook calls of triggers on blocking threads, so that they do not hold up the replica.
 
 use tokio::task::JoinSet;
 
@@ -9,11 +9,11 @@ use crate::calls::CallReply;
 use crate::checkpoint::VaultError;
 use crate::options::Confirm;
 
-/// A call's id, and what came of it.
+/// The id and result of a finished webhook call.
 pub(super) type Called = (u64, Result<CallReply, String>);
 
-/// The calls in flight. One that finishes during a freeze is settled after the thaw. A new epoch
-/// may reuse their ids.
+/// The webhook calls in flight. A call that finishes during a freeze is reported after the replica
+/// wakes. Calls are tracked per epoch, because a restarted component may reuse their ids.
 #[derive(Default)]
 pub(super) struct Webhooks(PerEpoch<JoinSet<Called>>);
 
@@ -22,24 +22,25 @@ impl Webhooks {
         self.0.get(epoch).is_empty()
     }
 
-    /// The next call that has ended; never, without one.
+    /// Waits for the next call to finish. Stays pending if no call is in flight.
     pub(super) async fn next(&mut self, epoch: u64) -> Called {
         loop {
             match self.0.get(epoch).join_next().await {
                 Some(Ok(called)) => return called,
-                // Its thread has panicked. The component repeats a call whose outcome is not reported.
+                // The call panicked. The component retries calls whose outcome is never reported.
                 Some(Err(_)) => {}
                 None => std::future::pending().await,
             }
         }
     }
 
-    /// Begins the calls that the component wants made.
+    /// Starts the webhook calls that the component has queued.
     pub(super) fn begin(&mut self, component: &mut Component, storage: &mut Storage) -> Result<(), End> {
         let Some(post) = component.options.calls.as_ref().map(|calls| calls.post) else { return Ok(()) };
         if component.driver.is_awake() && !component.driver.is_quiet() {
             for call in component.instance.take_calls()? {
-                // Like a response, the call reveals the write that made the trigger fire.
+                // Like a response, the call reveals the write that fired the trigger, so it must
+                // wait for that write to be stored.
                 let stored = (component.options.confirm == Confirm::Stored).then(|| storage.request_save(component));
                 self.0.get(component.epoch).spawn_blocking(move || match stored.map(SaveOutcome::blocking_recv) {
                     None | Some(Ok(Ok(()))) => (call.id, post(&call)),

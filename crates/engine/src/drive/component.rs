@@ -1,4 +1,5 @@
-//! An instance together with what it takes to carry out the effects of its calls.
+//! Bundles a component instance with the driver and broker connection that apply the effects of its
+//! calls.
 
 use dayfly_driver::{Disclosure, Driver};
 use serde_json::Value;
@@ -17,17 +18,19 @@ pub(super) struct Component {
     pub(super) connection: Connection,
     pub(super) options: ReplicaOptions,
     pub(super) clock: Clock,
-    /// How often the replica has dropped its state, after a freeze beyond the retention.
+    /// Number of times the replica has discarded its state after a freeze longer than the
+    /// retention.
     pub(super) epoch: u64,
 }
 
 impl Component {
-    /// Carries out the effects of a call.
+    /// Applies the effects of a component call.
     pub(super) fn take(&mut self, effects: Effects) {
         self.take_after(effects, |_| {});
     }
 
-    /// Like [`Self::take`], but first runs `prepare`, already in the epoch that the call ran in.
+    /// Like [`Self::take`], but runs `prepare` after updating the epoch and before applying the
+    /// effects.
     pub(super) fn take_after(&mut self, effects: Effects, prepare: impl FnOnce(&mut Self)) {
         self.epoch += u64::from(effects.started_anew);
         prepare(self);
@@ -39,7 +42,7 @@ impl Component {
         self.connection.act(&mut self.driver)
     }
 
-    /// Makes a read on the host's behalf.
+    /// Runs a read request on behalf of the host and applies its effects.
     pub(super) fn query(&mut self, request: &Request) -> Result<Response, End> {
         let mut response = self.instance.invoke(request)?;
         let effects = std::mem::replace(&mut response.effects, nothing());
@@ -47,7 +50,7 @@ impl Component {
         Ok(response)
     }
 
-    /// What the component tells of itself.
+    /// Returns the component's `/v1/status` response as JSON.
     pub(super) fn status(&mut self) -> Result<Value, End> {
         let request = Request {
             method: "GET".to_owned(),
@@ -59,7 +62,8 @@ impl Component {
         Ok(serde_json::from_slice(&self.query(&request)?.body).unwrap_or_default())
     }
 
-    /// Why a response must wait for the next save, if it must.
+    /// Returns the reason why a response must wait for the next save, or `None` if it can be sent
+    /// now.
     pub(super) fn disclosure(&self, request: &Request, response: &Response) -> Option<Disclosure> {
         if self.options.confirm != Confirm::Stored {
             return None;
@@ -68,8 +72,8 @@ impl Component {
     }
 }
 
-/// A value that is reset when the replica drops its state. Any call of the component can cause
-/// that, so the value is only reachable by naming the present [`Component::epoch`].
+/// A value that is reset whenever the replica discards its state. Any component call can cause
+/// that, so every access must pass the current [`Component::epoch`].
 #[derive(Default)]
 pub(super) struct PerEpoch<T> {
     epoch: u64,

@@ -1,4 +1,5 @@
-//! The way to the broker: made in the background, and not trusted where time has passed unnoticed.
+//! Manages a replica's broker connection: connects in the background, forwards events to the
+//! driver, and checks the connection after a process pause.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,17 +17,18 @@ use crate::contract::Response;
 use crate::report::{Ended, Report};
 use crate::world::Chance;
 
-/// An attempt to connect.
+/// A connection attempt in progress.
 type Attaching = BoxFuture<'static, Attempt>;
 
-/// How it ended.
+/// The result of a connection attempt.
 pub(super) struct Attempt {
     link: Result<Box<dyn Link>, BrokerError>,
-    /// Also told of one that failed: it may have made the queues, and the next one finds them.
+    /// Whether the broker log may have been lost. This is reported even if the attempt failed,
+    /// since it may have recreated the queues and hidden the loss from the next attempt.
     doubts_log: bool,
 }
 
-/// How long one attempt may take: a broker that takes a connection and says nothing is away.
+/// Timeout of a connection attempt, in case the broker accepts the socket but never responds.
 const ATTACH_MAX: Duration = Duration::from_secs(20);
 
 pub(super) enum ConnectionEvent {
@@ -37,16 +39,16 @@ pub(super) enum ConnectionEvent {
 pub(super) struct Connection {
     broker: Arc<dyn Broker>,
     attachment: Attachment,
-    /// None while it is frozen, or while the broker cannot be reached.
+    /// The open connection, or `None` while the replica is frozen or the broker is unreachable.
     link: Option<Box<dyn Link>>,
-    /// The attempt to get one.
+    /// The connection attempt in progress, if any.
     attaching: Option<Attaching>,
-    /// Why there is no link, since the last one broke or an attempt failed.
+    /// The error from the last broken connection or failed attempt, cleared on reconnecting.
     unlinked: Option<String>,
-    /// The last link broke, and did not just end with an awake period.
+    /// Whether the last connection broke, as opposed to being closed for a freeze.
     broke: bool,
     watch: Watch,
-    /// How often the process was found to have been stopped, and for how many milliseconds at longest.
+    /// Number of process pauses detected, and the longest one in milliseconds.
     gaps: (u64, u64),
     clock: Clock,
     rng: Chance,
@@ -78,7 +80,7 @@ impl Connection {
         }
     }
 
-    /// The name of the replica.
+    /// Returns the name of the replica.
     pub(super) fn name(&self) -> &str {
         &self.attachment.name
     }
@@ -90,7 +92,8 @@ impl Connection {
         (report.freeze_gaps, report.freeze_gap_ms_max) = self.gaps;
     }
 
-    /// Waits for an event of the link, or for the attempt to make one. It is cancel safe.
+    /// Waits for a broker event or for the connection attempt to finish. This method is cancel
+    /// safe.
     pub(super) async fn next(&mut self) -> ConnectionEvent {
         match (&mut self.link, &mut self.attaching) {
             (_, Some(attaching)) => ConnectionEvent::Attached(attaching.await),
@@ -125,7 +128,8 @@ impl Connection {
                 }
                 (Action::Acknowledge(tags), Some(link)) => link.acknowledge(&tags),
                 (Action::ServeAnyone(_) | Action::Publish(_) | Action::Acknowledge(_), None) => {}
-                // Who asked may be gone; so below.
+                // Send errors are ignored here and below, because the caller may have dropped its
+                // receiver.
                 (Action::Answer(Waiting::Client { answer, response }), _) => drop(answer.send(response)),
                 (Action::Answer(Waiting::Bringer(done)), _) => drop(done.send(())),
                 (Action::Unconfirmed(Waiting::Client { answer, .. }), _) => drop(answer.send(self.unconfirmed())),
@@ -135,7 +139,7 @@ impl Connection {
         has_answered
     }
 
-    /// The answer to a write that the broker did not confirm.
+    /// Builds the 503 response for a write that the broker did not confirm.
     fn unconfirmed(&self) -> Response {
         let cause = durability::broker_cause(self.link.as_ref().map(|link| link.blocked()));
         unconfirmed(&self.attachment.name, &cause)
@@ -157,7 +161,7 @@ impl Connection {
         }));
     }
 
-    /// Takes in how an attempt ended.
+    /// Handles the result of a connection attempt.
     fn adopt(&mut self, driver: &mut Driver<Native>, Attempt { link, doubts_log }: Attempt) -> Result<(), End> {
         self.attaching = None;
         if doubts_log {
@@ -166,7 +170,8 @@ impl Connection {
         match link {
             Ok(link) => {
                 self.counters.attached(link.backlog(), std::mem::take(&mut self.broke));
-                // One that was awake all the time has answered all the time.
+                // Only a waking replica delays requests for its backlog. One that stayed awake has
+                // been serving requests all along.
                 let backlog = if driver.is_waking() { link.backlog() } else { 0 };
                 self.link = Some(link);
                 self.unlinked = None;
@@ -210,8 +215,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Looks whether the process was stopped for a while. The link is asked for a sign of life then; if it gives none,
-    /// it says that it is broken.
+    /// Checks whether the process was paused, and if so probes the broker connection. A failed
+    /// probe makes the connection report itself as broken.
     pub(super) async fn notice_gap(&mut self, driver: &mut Driver<Native>) {
         if let Some(gap) = self.watch.gap(self.clock.now()) {
             self.gaps.0 += 1;
@@ -219,7 +224,8 @@ impl Connection {
             if let Some(link) = &mut self.link
                 && timeout(2 * PROBE_MAX, link.probe()).await.is_err()
             {
-                // What it delivered and was not acknowledged comes again.
+                // Drop the unresponsive connection. The broker redelivers its unacknowledged
+                // messages.
                 (self.link, self.broke) = (None, true);
                 driver.unlinked(self.rng.next_f64(), self.clock.now());
             }
@@ -227,7 +233,7 @@ impl Connection {
         self.expect(Duration::ZERO);
     }
 
-    /// Something takes so long, and nothing is wrong with that.
+    /// Declares that the loop may now block for up to `within` without this counting as a stall.
     pub(super) fn expect(&mut self, within: Duration) {
         self.watch.expect(within, self.clock.now());
     }

@@ -1,4 +1,4 @@
-//! What a replica has sent and received, in numbers.
+//! Counters for a replica's broker traffic and confirm latency.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -9,12 +9,12 @@ use dayfly_driver::{Receipt, Verdict};
 use crate::broker::{Delivery, Source};
 use crate::contract::{Frame, Route};
 
-/// A number of messages and their bytes.
+/// A count of frames and their total size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Volume {
-    /// How many.
+    /// Number of frames.
     pub frames: u64,
-    /// Bytes of their bodies.
+    /// Total size of the frame bodies in bytes.
     pub bytes: u64,
 }
 
@@ -25,49 +25,49 @@ impl Volume {
     }
 }
 
-/// What was handed to the broker, by route. What the component made while there was no link is not in it.
+/// Frames published to the broker, by route. Frames produced while disconnected are not counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Sent {
-    /// To every inbox.
+    /// Frames broadcast to every inbox.
     pub everyone: Volume,
-    /// To one inbox.
+    /// Frames sent to a single inbox.
     pub one: Volume,
-    /// To some replica.
+    /// Frames sent to the `anyone` queue.
     pub anyone: Volume,
-    /// To the combiner.
+    /// Frames sent to the `combiner` queue.
     pub combiner: Volume,
-    /// To the log.
+    /// Frames sent only to the broker log.
     pub log: Volume,
 }
 
-/// What was delivered, by the queue that it came from.
+/// Frames delivered by the broker, by source queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Received {
-    /// From its own inbox.
+    /// Frames from the replica's own inbox.
     pub inbox: Volume,
-    /// From the queue with competing consumers.
+    /// Frames from the `anyone` queue.
     pub anyone: Volume,
-    /// From the combining queue.
+    /// Frames from the `combiner` queue.
     pub combiner: Volume,
-    /// How many of all these may have been delivered before.
+    /// Number of deliveries, from any queue, that the broker flagged as redelivered.
     pub redelivered: u64,
 }
 
-/// How long frames took from being handed over to being confirmed.
+/// A histogram of the time from publishing a frame to its confirmation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Latency {
-    /// How many took at most so long as [`Latency::BOUNDS_MS`] says, and longer than the bound before; the last: longer
-    /// than all bounds.
+    /// Non-cumulative count per bucket, with the upper bounds in [`Latency::BOUNDS_MS`]. The last
+    /// bucket counts latencies above all bounds.
     pub counts: [u64; Latency::BOUNDS_MS.len() + 1],
-    /// All their times together, in microseconds.
+    /// Sum of all latencies in microseconds.
     pub sum_us: u64,
 }
 
 impl Latency {
-    /// The upper bounds of the counts, in milliseconds.
+    /// Inclusive upper bounds of the histogram buckets, in milliseconds.
     pub const BOUNDS_MS: [u64; 12] = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1000, 2000, 5000];
 
-    /// How many there were.
+    /// Returns the total number of samples.
     pub fn count(&self) -> u64 {
         self.counts.iter().sum()
     }
@@ -79,28 +79,30 @@ impl Latency {
     }
 }
 
-/// What a replica has sent and received since it was started. All numbers but `backlog` only grow.
+/// A replica's broker traffic since it started. All fields except `backlog` only increase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
-    /// What it handed to the broker.
+    /// Frames published to the broker.
     pub sent: Sent,
-    /// What it was delivered.
+    /// Frames delivered by the broker.
     pub received: Received,
-    /// What it read of the log.
+    /// Frames read from the broker log.
     pub replayed: Volume,
-    /// Frames that the broker has confirmed, by how long that took.
+    /// Latency histogram of the confirmed frames.
     pub confirmed: Latency,
-    /// Frames that the broker returned because nobody would get them.
+    /// Number of frames that the broker returned because no queue matched their route.
     pub unroutable: u64,
-    /// Frames that the broker refused, or of which a broken or absent link leaves it open whether they arrived.
+    /// Number of frames that the broker rejected, or whose outcome is unknown because the
+    /// connection was down.
     pub failed: u64,
-    /// How often a link that broke was replaced.
+    /// Number of reconnections after a broken connection.
     pub reconnections: u64,
-    /// How many messages waited in the inbox when the present link was made.
+    /// Number of messages in the inbox when the current connection was established.
     pub backlog: u64,
 }
 
-/// The numbers, as the loop writes them and others read them. Each call holds the lock for a few additions.
+/// Traffic counters shared between the event loop and the replica's handles. The lock is held only
+/// briefly.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Counters(Arc<Mutex<Traffic>>);
 
@@ -110,7 +112,7 @@ impl Counters {
     }
 
     fn lock(&self) -> MutexGuard<'_, Traffic> {
-        // Numbers are sound wherever an addition stopped.
+        // Ignoring poisoning is safe, because partly updated counters are still usable.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -1,4 +1,5 @@
-//! Memory that goes back. A component's memory only grows, so a replica that held much and holds little moves to a fresh instance.
+//! Instance recycling. WebAssembly memory never shrinks, so a replica whose data has shrunk moves
+//! to a fresh instance to release the memory.
 
 use std::time::Duration;
 
@@ -11,14 +12,15 @@ use crate::lost::CallError;
 use crate::runtime::Runtime;
 use crate::world::SystemWorld;
 
-/// How often a replica looks whether to move.
+/// Interval between checks for whether recycling is worthwhile.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// A smaller memory is not worth the move.
+/// Instances with less memory than this are never recycled.
 const WORTH_BYTES: u64 = 32 << 20;
-/// Of the memory at most one part in so many is in use, and at most so many bytes: clients wait while the state moves.
+/// Recycling requires the live data to be at most `1 / USED_PART` of the memory and at most
+/// `USED_BYTES_MAX`, because clients wait while the state is copied.
 const USED_PART: u64 = 8;
 const USED_BYTES_MAX: u64 = 32 << 20;
-/// How long clients wait at most for what is under way before the move.
+/// Maximum time to wait for frames in flight before recycling. Clients are blocked meanwhile.
 pub(super) const SETTLE_MAX: Duration = Duration::from_millis(200);
 
 pub(super) struct Recycler {
@@ -31,7 +33,7 @@ impl Recycler {
         Self { runtime, looked_at: Instant::now() }
     }
 
-    /// Whether a fresh instance would free much memory.
+    /// Returns whether moving to a fresh instance would free a lot of memory.
     pub(super) fn is_worthwhile(&mut self, component: &mut Component) -> Result<bool, End> {
         let memory_bytes = component.instance.memory_bytes();
         if memory_bytes < WORTH_BYTES || self.looked_at.elapsed() < LOOK_EVERY || !component.driver.is_awake() {
@@ -44,10 +46,11 @@ impl Recycler {
         Ok(used_bytes <= USED_BYTES_MAX.min(memory_bytes / USED_PART))
     }
 
-    /// Replaces the instance, and returns the effects of the new one. `None` if the old one stays.
+    /// Replaces the instance and returns the effects of the new one, or `None` if the old instance
+    /// is kept.
     pub(super) fn recycle(&self, component: &mut Component) -> Result<Option<Effects>, End> {
         let Some(pieces) = component.instance.pack()? else { return Ok(None) };
-        // Where there is no room for another instance, this one goes on.
+        // Keep the current instance if the runtime cannot create another.
         let Ok(mut fresh) = self.runtime.instantiate(SystemWorld) else { return Ok(None) };
         if component.options.hold_folding && fresh.hold_folding().is_err() {
             return Ok(None);

@@ -1,4 +1,5 @@
-//! What the driver passes on for this host, and its words in those of the contract.
+//! The engine's implementation of the driver's `Host` trait, and conversions between driver types
+//! and WIT bindings.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -14,30 +15,31 @@ use super::subscription::Watched;
 use crate::contract::{self, Frame, Request, Response};
 use crate::world::system_now;
 
-/// A host with tokio.
+/// The `Host` implementation for the tokio-based engine.
 pub(super) struct Native;
 
-/// A request that was not given to the component.
+/// A client request that is waiting to be passed to the component.
 pub(super) struct Asked {
     pub(super) request: Request,
     pub(super) reply: Reply,
-    /// To be told when it is given; none: whoever asks only looks, and waits for no frame.
+    /// Set to `true` when the component receives the request. `None` for peeks and watches, which
+    /// never wait for a confirm.
     pub(super) taken: Option<Arc<AtomicBool>>,
 }
 
-/// Whom the answer goes to.
+/// The channel on which the result of a request is sent.
 pub(super) enum Reply {
-    /// A client that wants one.
+    /// A single response to an ordinary request.
     Once(oneshot::Sender<Response>),
-    /// One that wants each.
+    /// A subscription to the responses of a watched read.
     Changes(oneshot::Sender<Watched>),
 }
 
-/// Whoever waits for the broker.
+/// A caller that is waiting for a broker confirm.
 pub(super) enum Waiting {
-    /// A client, for its write.
+    /// A client whose response is held until its write is confirmed.
     Client { answer: oneshot::Sender<Response>, response: Response },
-    /// A host that brought messages.
+    /// A caller of `Replica::deliver`, waiting for its messages to be processed.
     Bringer(oneshot::Sender<()>),
 }
 
@@ -110,7 +112,7 @@ impl From<Receipt> for contract::Receipt {
     }
 }
 
-/// The driver's clocks.
+/// Supplies the driver's time. Holds the instant at which its monotonic clock reads zero.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock(Instant);
 
@@ -123,7 +125,7 @@ impl Clock {
         Now { wall: system_now(), steady: self.0.elapsed() }
     }
 
-    /// When the steady clock shows this.
+    /// Converts a reading of the driver's monotonic clock to an `Instant`.
     pub(super) fn at(self, steady: Duration) -> Instant {
         self.0 + steady
     }

@@ -1,4 +1,4 @@
-//! Reading the broker's log for a component that asks for it, beside everything else that the loop does.
+//! Reads the broker log in the background when the component requests a replay.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,28 +12,28 @@ use super::counters::Counters;
 use crate::broker::{BoxFuture, Broker, BrokerError, LogReader};
 use crate::world::Chance;
 
-/// A step of reading that is under way.
+/// A read from the broker log that is in progress.
 type Reading = BoxFuture<'static, Read>;
 
-/// What a step brought.
+/// The result of one read from the broker log.
 pub(super) enum Read {
     Batch(Box<dyn LogReader>, Vec<Bytes>),
     End,
     Failed(BrokerError),
 }
 
-/// What a stream stores with each message, at least.
+/// Minimum storage overhead per message in a RabbitMQ stream, in bytes.
 const MESSAGE_BYTES: usize = 170;
 
-/// What has been read of the log.
+/// Statistics of the current pass over the broker log.
 #[derive(Debug, Default)]
 struct LogRead {
-    /// How many messages the broker had dropped before the first one.
+    /// Number of messages that the broker had trimmed before the first one read.
     dropped: u64,
     bytes: u64,
 }
 
-/// Opens the log after a pause, and reads its first messages.
+/// Waits for `pause`, then opens the broker log and reads its first batch.
 fn open(broker: Arc<dyn Broker>, pause: Duration) -> Reading {
     Box::pin(async move {
         sleep(pause).await;
@@ -56,10 +56,10 @@ pub(super) struct Replay {
     broker: Arc<dyn Broker>,
     reading: Option<Reading>,
     log_read: LogRead,
-    /// The log was cut to so many bytes, which is less than it is to hold.
+    /// Size of the log in bytes, if the broker trimmed it to less than half of its configured size.
     log_cut_at: Option<u64>,
     backoff: Backoff,
-    /// Before the log is read again.
+    /// Delay before the next pass over the log.
     pause: Duration,
     rng: Chance,
     counters: Counters,
@@ -91,7 +91,7 @@ impl Replay {
         self.reading = None;
     }
 
-    /// Waits for the next step of reading. It is cancel safe.
+    /// Waits for the read in progress. This method is cancel safe.
     pub(super) async fn next(&mut self) -> Read {
         match &mut self.reading {
             Some(reading) => reading.await,
@@ -99,14 +99,15 @@ impl Replay {
         }
     }
 
-    /// Begins to read from the oldest message: at once the first time, and after a pause where that led to nothing.
+    /// Starts reading from the oldest message: immediately the first time, and with backoff on
+    /// later passes.
     pub(super) fn start(&mut self) {
         let pause = std::mem::take(&mut self.pause);
         self.reading = Some(open(Arc::clone(&self.broker), pause));
     }
 
-    /// Hands on what was read, and reads on. After an error it begins anew from the oldest message: replaying some
-    /// twice does no harm, and leaving out some would.
+    /// Passes a batch to the driver and starts the next read. After an error, reading restarts from
+    /// the oldest message, because replaying a message twice is harmless but skipping one is not.
     pub(super) fn handle(&mut self, component: &mut Component, read_just_now: Read) {
         self.reading = None;
         match read_just_now {
@@ -118,10 +119,11 @@ impl Replay {
                 component.driver.log(bodies, false);
                 self.reading = Some(Box::pin(read(reader)));
             }
-            // A log that there is not holds nothing.
+            // Treat a cluster without a broker log like an empty log.
             Read::End | Read::Failed(BrokerError::Refused(_)) => {
                 let LogRead { dropped, bytes } = std::mem::take(&mut self.log_read);
-                // The broker drops the oldest sixteenth of a log that is full, and no more.
+                // A full log loses only its oldest sixteenth, so a much smaller log was trimmed by
+                // something else.
                 self.log_cut_at = (dropped > 0 && bytes < component.options.config.log_bytes / 2).then_some(bytes);
                 self.pause = self.backoff.pause(self.rng.next_f64());
                 component.driver.log(Vec::new(), true);

@@ -4,10 +4,12 @@ use tokio::sync::watch;
 
 use crate::report::{Ended, Phase, Report};
 
-/// Reports how the replica stopped when it is dropped, so also if its task is cancelled.
+/// Publishes status reports. On drop it reports why the replica stopped, which also covers a
+/// cancelled task.
 pub(super) struct Reporter {
     pub(super) report: watch::Sender<Report>,
-    /// The same reports, but without waking subscribers for the progress of each write.
+    /// Carries the same reports as `report`, but does not wake subscribers for the progress of each
+    /// write.
     pub(super) news: watch::Sender<Report>,
     pub(super) ended: Ended,
 }
@@ -21,7 +23,7 @@ impl Reporter {
         let is_modified = *self.report.borrow() != report;
         if is_modified {
             self.news.send_if_modified(|told| {
-                // What is under way changes twice with each write.
+                // These fields change twice per write, so exclude them from the comparison.
                 (told.quiet, told.unsettled, told.invocations) = (report.quiet, report.unsettled, report.invocations);
                 let is_news = *told != report;
                 if is_news {

@@ -1,17 +1,17 @@
-//! The error responses that the host makes itself.
+//! Error responses that the host generates without calling the component.
 
 use dayfly_driver::Disclosure;
 use dayfly_host::http::durability;
 
 use crate::contract::{Effects, Response};
 
-/// The answer to a write that is not as safe as was asked for.
+/// Builds the response for a write that was applied but did not reach the requested durability.
 pub(super) fn unconfirmed(replica: &str, cause: &str) -> Response {
     let message = durability::unconfirmed(cause);
     unavailable(replica, "unconfirmed", &message)
 }
 
-/// The error that replaces a response whose state could not be stored.
+/// Builds the error that replaces a response whose state could not be stored.
 pub(super) fn not_stored(replica: &str, disclosure: Disclosure, reason: &str) -> Response {
     match disclosure {
         Disclosure::Acknowledgement => unconfirmed(replica, &durability::store_cause(reason)),
@@ -24,7 +24,7 @@ pub(super) fn not_stored(replica: &str, disclosure: Disclosure, reason: &str) ->
     }
 }
 
-/// A 503 response in the format of the HTTP API.
+/// Builds a 503 response in the format of the HTTP API.
 fn unavailable(replica: &str, code: &str, message: &str) -> Response {
     let body = dayfly_host::http::error_body(code, message);
     Response {

@@ -1,5 +1,5 @@
-//! Stored state: handed in before the replica first wakes, saved now and then while it is awake, and before it is frozen
-//! or leaves. The vault works beside the loop.
+//! Loads and saves a replica's checkpoints. The state is loaded before the first wake, and saved
+//! periodically and before the replica freezes or leaves. Saves run in the background.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,16 +22,19 @@ use crate::lost::CallError;
 use crate::options::{LEAVE_PATIENCE, Lease};
 use crate::report::Report;
 
-/// Parts on their way into the vault, and the version that they make with what it has.
+/// A save in progress. It resolves to the state version being saved and the result.
 type Saving = BoxFuture<'static, (u64, Result<(), VaultError>)>;
 
-/// The outcome of a save. The channel closes if the replica stops or drops its state before that.
+/// Receives the result of a save. The channel closes if the replica stops or discards its state
+/// first.
 pub(super) type SaveOutcome = oneshot::Receiver<Result<(), VaultError>>;
 
-/// How often the component is called while stored state is loaded, so that it can tell its peers that it still is.
+/// Interval at which the component is called during a load, so that it can announce to its peers
+/// that it is still loading.
 const LOADING_CALLS: Duration = Duration::from_millis(300);
 
-/// How long a freeze waits for the store, and how long if that failed the last time. The next request waits for the freeze.
+/// How long a freeze waits for the store, normally and after a failed save. These are short because
+/// the next request waits for the freeze.
 const FREEZE_PATIENCE: Duration = Duration::from_secs(5);
 const FAILING_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -39,29 +42,29 @@ const FAILING_PATIENCE: Duration = Duration::from_secs(1);
 pub(super) struct Storage {
     session: PerEpoch<StorageSession>,
     saving: Option<Saving>,
-    /// The version of the state that the store has.
+    /// The version of the state that was last saved successfully.
     saved_version: u64,
-    /// The outcome of the last save. `None` before the first.
+    /// The result of the last save, or `None` before the first.
     outcome: Option<Result<(), VaultError>>,
     /// The `folding.generation` whose retired parts were removed from the store.
     generation: Option<u64>,
     /// The stored parts that could not be loaded.
     unread: Arc<[VaultError]>,
-    /// How often the store failed or had a corrupt part, and the last such error.
+    /// Number of store failures and corrupt parts so far, and the most recent such error.
     vault_errors: u64,
     vault_error: Option<String>,
     /// Whether the store had the whole state at the last freeze or shutdown.
     stored_whole: bool,
 }
 
-/// The part of storage that is only valid while the replica keeps its state.
+/// Storage state that is reset when the replica discards its state.
 #[derive(Default)]
 struct StorageSession {
-    /// Nothing is saved before the stored state has been loaded.
+    /// Whether the checkpoint has been loaded. Nothing is saved before that.
     is_loaded: bool,
-    /// The responses that wait for the next save.
+    /// Channels of the responses that are waiting for the next save.
     waiting: Vec<oneshot::Sender<Result<(), VaultError>>>,
-    /// `None` without an object store.
+    /// The object store state, or `None` if no object store is configured.
     archived: Option<Archived>,
 }
 
@@ -83,17 +86,18 @@ impl Storage {
         self.saving.is_some()
     }
 
-    /// Makes the next save store everything, since a new instance has other version numbers.
+    /// Makes the next save store everything, since a new instance uses different version numbers.
     pub(super) fn reset_version(&mut self) {
         self.saved_version = 0;
     }
 
-    /// Notes that a freeze or shutdown has begun, whose final save is still to come.
+    /// Records that a freeze or shutdown has begun and its final save is still pending.
     pub(super) fn begin_draining(&mut self) {
         self.stored_whole = false;
     }
 
-    /// Waits for a save, or for a step of tidying if `may_tidy`. It is cancel safe.
+    /// Waits for a save to finish or, if `may_clean_up`, for the cleanup task. This method is
+    /// cancel safe.
     pub(super) async fn next(&mut self, epoch: u64, may_tidy: bool) -> StorageEvent {
         let step = self.session.get(epoch).archived.as_mut().filter(|_| may_tidy).map(Archived::next);
         tokio::select! {
@@ -111,11 +115,12 @@ impl Storage {
         Ok(())
     }
 
-    /// Hands in stored state.
+    /// Loads the checkpoint into the component.
     pub(super) async fn load(&mut self, component: &mut Component) -> Result<(), End> {
-        // It is of the component's former life, and so is its version.
+        // Finish any save from before a restart first, so that it cannot overwrite the version
+        // reset below.
         self.finish_saving(component).await;
-        // A component that started anew counts its versions anew.
+        // A restarted component numbers its versions from zero again.
         self.saved_version = 0;
         match (component.options.objects.clone(), component.options.vault.clone()) {
             (Some(objects), _) => self.load_archive(component, &objects).await?,
@@ -126,11 +131,12 @@ impl Storage {
         Ok(())
     }
 
-    /// A replica that cannot read the object store stops, or it could take the database for new.
+    /// Loads from the object store. A failure stops the replica, which could otherwise mistake the
+    /// database for a new, empty one.
     async fn load_archive(&mut self, component: &mut Component, objects: &Arc<dyn Objects>) -> Result<(), End> {
         self.session.get(component.epoch).archived = None;
         let unread = loop {
-            // The load starts over if the replica drops its state meanwhile.
+            // The load starts over if the replica discards its state meanwhile.
             let archived =
                 self.session.get(component.epoch).archived.get_or_insert_with(|| Archived::load(Arc::clone(objects)));
             match timeout(LOADING_CALLS, archived.next()).await {
@@ -143,7 +149,8 @@ impl Storage {
         Ok(())
     }
 
-    /// A vault that fails or a part that is broken costs only what repair will bring.
+    /// Loads from the checkpoint store. Store errors and corrupt parts are reported but not fatal,
+    /// since repair can fetch the missing data from peers.
     async fn load_vault(&mut self, component: &mut Component, vault: &dyn Vault) -> Result<(), End> {
         let mut loading = vault.load();
         let loaded = loop {
@@ -171,7 +178,8 @@ impl Storage {
         component.instance.check_cluster_keys()?;
         self.note_unread(unread);
         if !parts.is_empty() {
-            // A replica without this state may have begun the log anew meanwhile, and nothing at the broker would show that.
+            // The broker log may lack this state: a replica without it could have recreated the
+            // log, and the broker would show no sign of that.
             component.driver.doubt_log();
         }
         Ok(())
@@ -182,25 +190,26 @@ impl Storage {
         self.unread = unread.into();
     }
 
-    /// Begins to save what has changed, unless that is under way: what is still to be done before an end need not come
+    /// Starts a save unless one is in progress, so that a shutdown need not finish its other work
     /// first.
     pub(super) fn save_ahead(&mut self, component: &mut Component) -> Result<(), End> {
         if self.saving.is_none() { self.begin_saving(component) } else { Ok(()) }
     }
 
-    /// The same if answers wait for it. Writes that came during one save share the next.
+    /// Starts a save if responses are waiting for one. Writes that arrive during a save share the
+    /// next one.
     pub(super) fn save_if_awaited(&mut self, component: &mut Component) -> Result<(), End> {
         if self.session.get(component.epoch).waiting.is_empty() { Ok(()) } else { self.save_ahead(component) }
     }
 
-    /// Requests a save of the present state. It costs no I/O if that state is stored already.
+    /// Requests a save of the current state. This costs no I/O if that state is already stored.
     pub(super) fn request_save(&mut self, component: &Component) -> SaveOutcome {
         let (waiting, outcome) = oneshot::channel();
         self.session.get(component.epoch).waiting.push(waiting);
         outcome
     }
 
-    /// Returns a channel that forwards a response to `client` once the present state is stored.
+    /// Returns a channel that forwards a response to `client` once the current state is stored.
     pub(super) fn once_stored(
         &mut self,
         component: &Component,
@@ -216,7 +225,8 @@ impl Storage {
             let response = match (timeout_at(until, stored).await, disclosure) {
                 (Ok(Ok(Ok(()))), _) => response,
                 (Ok(Ok(Err(VaultError(reason)))), _) => error(&reason),
-                // The replica has ended, or started anew: the write is in doubt.
+                // The replica stopped or restarted. Dropping `client` reports the write as in
+                // doubt.
                 (Ok(Err(_)), Disclosure::Acknowledgement) => return,
                 (Ok(Err(_)), Disclosure::Observation) => error("the replica has stopped"),
                 (Err(_), _) => match objects.and_then(|objects| objects.outage()) {
@@ -229,7 +239,7 @@ impl Storage {
         answer
     }
 
-    /// Begins to save what has changed.
+    /// Starts saving the changes since the last successful save.
     fn begin_saving(&mut self, component: &mut Component) -> Result<(), End> {
         if !self.session.get(component.epoch).is_loaded {
             component.driver.saved(true, component.clock.now());
@@ -252,7 +262,7 @@ impl Storage {
             drop(answer(Ok(())));
             return Ok(());
         };
-        // Goes on while the loop waits for something else.
+        // Spawn the save, so that it makes progress even while the event loop is not polling it.
         let storing = tokio::spawn(async move { answer(work.await) });
         self.saving = Some(Box::pin(async move {
             let ending = |_| Err(VaultError("the process is shutting down".to_owned()));
@@ -261,7 +271,8 @@ impl Storage {
         Ok(())
     }
 
-    /// How the parts that have changed are stored, and retired ones removed after that; none if there is nothing to do.
+    /// Returns a future that stores the changed parts and then removes those of retired writers, or
+    /// `None` if there is nothing to do.
     fn store_in_vault(&mut self, component: &mut Component, parts: Vec<Part>) -> Result<Option<Work>, End> {
         let Some(vault) = component.options.vault.clone() else { return Ok(None) };
         let generation = component.instance.folding_generation()?;
@@ -276,12 +287,14 @@ impl Storage {
         })))
     }
 
-    /// The vault has finished. What it could not store is given to it again the next time.
+    /// Records the result of a save. After a failure, the next save includes the same changes
+    /// again.
     fn note_saved(&mut self, component: &mut Component, (version, outcome): (u64, Result<(), VaultError>)) {
         self.saving = None;
         match &outcome {
             Ok(()) => {
-                // Whoever mended the place may have emptied it: then everything is given once more.
+                // The store may have been emptied while it was being fixed, so save everything
+                // again after a failure.
                 let recovered = component.options.vault.is_some() && matches!(self.outcome, Some(Err(_)));
                 self.saved_version = if recovered { 0 } else { version };
             }
@@ -294,7 +307,8 @@ impl Storage {
         self.outcome = Some(outcome);
     }
 
-    /// Adds to the component's answer about its status what only its host knows: why its state is not stored.
+    /// Adds the last save error to a `/v1/status` response as `unstored`, since only the host knows
+    /// about it.
     pub(super) fn complete_status(&self, request: &Request, response: &mut Response) {
         let Some(Err(reason)) = &self.outcome else { return };
         if request.path == "/v1/status"
@@ -311,7 +325,7 @@ impl Storage {
         self.vault_error = Some(error.0.clone());
     }
 
-    /// Saves all that has changed, waits for it, and notes whether the vault has it.
+    /// Saves all changes, waits for the result, and records whether the store has the whole state.
     pub(super) async fn save(&mut self, component: &mut Component) -> Result<(), End> {
         match component.options.objects.clone() {
             Some(objects) => self.save_archive(component, &objects).await,
@@ -319,13 +333,15 @@ impl Storage {
         }
     }
 
-    /// Saves and tidies before a freeze or an end, for a bounded time. What is not done by then goes on after the thaw.
+    /// Saves to the object store and cleans it up before a freeze or shutdown, with a timeout.
+    /// Unfinished work continues when the replica wakes.
     async fn save_archive(&mut self, component: &mut Component, objects: &Arc<dyn Objects>) -> Result<(), End> {
-        // A host suspends a standing replica only to shut down and keep the inbox.
+        // An always-awake replica is only suspended in order to shut down while keeping its inbox.
         let is_shutdown = component.driver.is_leaving() || matches!(component.options.lease, Lease::Standing { .. });
         let patience = match &self.outcome {
             _ if is_shutdown => LEAVE_PATIENCE,
-            // A frozen replica would not begin the save that these clients wait for.
+            // Clients are waiting for the next save, which a frozen replica would not start, so use
+            // their timeout.
             _ if self.session.get(component.epoch).waiting.iter().any(|waiting| !waiting.is_closed()) => {
                 Duration::from_millis(component.options.confirm_ms)
             }
@@ -343,7 +359,8 @@ impl Storage {
         saved?;
         self.session.get(component.epoch).archived.iter_mut().for_each(|archived| archived.want_tidying(is_shutdown));
         if !is_shutdown && objects.outage().is_some() {
-            // Nothing is lost by tidying later, and the next request waits for this freeze.
+            // Skip cleanup during an outage. It can run later, and the next request waits for this
+            // freeze.
             return Ok(());
         }
         loop {
@@ -356,13 +373,13 @@ impl Storage {
         }
     }
 
-    /// Begins the periodic save, which tidying follows.
+    /// Starts a periodic save and schedules a cleanup after it.
     pub(super) fn save_periodically(&mut self, component: &mut Component) -> Result<(), End> {
         self.session.get(component.epoch).archived.iter_mut().for_each(|archived| archived.want_tidying(false));
         self.save_ahead(component)
     }
 
-    /// Begins to tidy the object store if that is due and the last save has succeeded.
+    /// Starts cleaning up the object store if that is due and the last save succeeded.
     pub(super) fn tidy_if_due(&mut self, component: &mut Component) -> Result<(), End> {
         let is_saved = self.saving.is_none() && !matches!(self.outcome, Some(Err(_)));
         self.session
@@ -385,7 +402,7 @@ impl Storage {
         Ok(())
     }
 
-    /// Saves all changes, however long it takes. It may be cancelled.
+    /// Saves all changes and waits without a timeout. This method is cancel safe.
     async fn save_to_the_end(&mut self, component: &mut Component) -> Result<(), End> {
         self.stored_whole = false;
         self.finish_saving(component).await;
@@ -406,7 +423,7 @@ impl Storage {
 async fn call_while_loading(component: &mut Component) -> Result<(), End> {
     let effects = component.instance.replay(&[], false)?;
     component.take(effects);
-    // What it sends goes out meanwhile, also where all tasks share a thread.
+    // Yield so that the published frames are sent, even if all tasks share one thread.
     yield_now().await;
     Ok(())
 }

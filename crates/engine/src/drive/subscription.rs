@@ -7,15 +7,16 @@ use tokio::sync::{mpsc, watch};
 
 use crate::contract::Response;
 
-/// Identifies a read. It is never reused.
+/// Identifies a watched read. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ReadId(pub(super) u64);
 
-/// The responses to a read, as they change.
+/// A subscription to a read, which yields a new response whenever the result changes.
 #[derive(Debug)]
 pub struct Watched {
     latest: watch::Receiver<Latest>,
-    /// Earlier evaluations may lack changes from before the subscription.
+    /// Number of the first evaluation that may be returned. Earlier ones may lack changes made
+    /// before the subscription.
     first_evaluation: u64,
     /// The `Latest::changed_at` of the response that was returned last.
     returned: u64,
@@ -23,7 +24,7 @@ pub struct Watched {
     unsubscribe: mpsc::UnboundedSender<ReadId>,
 }
 
-/// A response with the numbers of the first and the last evaluation that had this result.
+/// The current response, with the numbers of the first and last evaluation that produced it.
 #[derive(Debug, Default)]
 struct Latest {
     response: Option<Arc<Response>>,
@@ -32,9 +33,10 @@ struct Latest {
 }
 
 impl Watched {
-    /// Waits for a response that was not returned yet, and returns the latest. The first includes
-    /// all changes from before the subscription. `None` means that the replica was frozen, reset or
-    /// stopped, and the caller should subscribe again.
+    /// Waits until there is a response that has not been returned yet, and returns the latest one.
+    ///
+    /// The first response includes all changes made before the subscription. `None` means that the
+    /// replica was frozen, reset or stopped, and the caller should subscribe again.
     pub async fn next(&mut self) -> Option<Arc<Response>> {
         let is_new = |latest: &Latest| latest.checked_at >= self.first_evaluation && latest.changed_at > self.returned;
         let latest = self.latest.wait_for(is_new).await.ok()?;
@@ -45,12 +47,12 @@ impl Watched {
 
 impl Drop for Watched {
     fn drop(&mut self) {
-        // The replica may have stopped.
+        // Sending fails harmlessly if the replica has stopped.
         let _ = self.unsubscribe.send(self.read);
     }
 }
 
-/// The sending side. Evaluations are numbered from 1.
+/// Publishes the responses of one read to its subscribers. Evaluations are numbered from 1.
 #[derive(Default)]
 pub(super) struct Publisher {
     latest: watch::Sender<Latest>,
@@ -78,7 +80,8 @@ impl Publisher {
         self.latest.send_replace(Latest { response, changed_at: evaluation, checked_at: evaluation });
     }
 
-    /// Records that the published response is still current. Only new subscribers care.
+    /// Records that the published response is still current. Subscribers are woken only if a new
+    /// one is waiting for this evaluation.
     pub(super) fn confirm(&self, evaluation: u64) {
         self.latest.send_if_modified(|latest| std::mem::replace(&mut latest.checked_at, evaluation) < self.awaited);
     }

@@ -1,6 +1,8 @@
-//! Reads that clients watch. Clients with the same request share one read and its response.
+//! Re-evaluates the reads that clients are watching. Clients with the same request share one read
+//! and its response.
 //!
-//! A turn of the event loop visits only the reads that have changed, so idle watches cost nothing.
+//! Each iteration of the event loop visits only the reads that have changed, so idle watches cost
+//! nothing.
 
 mod schedule;
 
@@ -28,7 +30,8 @@ use crate::lost::Lost;
 const POLL_EVERY: Duration = Duration::from_millis(100);
 /// How often an idle component is checked for changes, since the member list depends on the time.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// The least time between two responses of a read, per subscriber. It bounds the cost of sending.
+/// Minimum time between two responses of a read, multiplied by its number of subscribers. This
+/// bounds the cost of sending.
 const PACE: Duration = Duration::from_micros(30);
 /// How long a read waits before it is evaluated again, after its response could not be stored.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -37,23 +40,25 @@ const SESSION_HEADER: &str = "dayfly-after";
 struct Read {
     request: Request,
     key: SharingKey,
-    /// The component's number for it, if the component reports changes.
+    /// The component's watch id for this read, or `None` if the component does not report changes.
     watch: Option<u64>,
     publisher: Publisher,
     subscribers: u32,
     evaluations: u64,
-    /// Whether it may have changed since its last evaluation. It is then scheduled or held.
+    /// Whether the result may have changed since the last evaluation. A stale read is either
+    /// scheduled or held.
     is_stale: bool,
     not_before: Instant,
-    /// The duration of its last evaluation.
+    /// The duration of the last evaluation.
     cost: Duration,
 }
 
-/// Requests with equal keys share a read.
+/// The key under which watch requests are deduplicated: requests with equal keys share one read.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct SharingKey {
     request: String,
-    /// The request is a stream whose session token is satisfied, and the key omits that token.
+    /// Whether the key omits the session token, because the request is a stream whose token was
+    /// already satisfied.
     omits_token: bool,
 }
 
@@ -69,11 +74,12 @@ pub(super) struct Watches {
     by_key: BTreeMap<SharingKey, ReadId>,
     by_watch: BTreeMap<u64, ReadId>,
     schedule: Schedule,
-    /// These reads are not evaluated again until their save has finished.
+    /// Responses waiting for a save. Their reads are not evaluated again until it has finished.
     held: BTreeMap<ReadId, Held>,
-    /// The component's watches whose reads are gone.
+    /// Watch ids of removed reads, still to be unregistered from the component.
     unused: BTreeSet<u64>,
-    /// Gets a message for each [`Watched`] that is dropped. Created for the first of them.
+    /// Channel that receives a message whenever a [`Watched`] is dropped. It is created on first
+    /// use.
     unsubscribed: Option<(mpsc::UnboundedSender<ReadId>, mpsc::UnboundedReceiver<ReadId>)>,
     checked_at: Instant,
     /// The epoch in which session tokens were checked.
@@ -101,7 +107,8 @@ impl Watches {
         self.select(|_| true).into_iter().for_each(|id| self.remove(id));
     }
 
-    /// Closes the subscriptions whose session tokens were checked against a state that is gone.
+    /// Closes the subscriptions whose session tokens were checked against a state that the replica
+    /// has since discarded.
     fn reset_sessions(&mut self, epoch: u64) {
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
             self.select(|read| read.key.omits_token).into_iter().for_each(|id| self.remove(id));
@@ -128,13 +135,13 @@ impl Watches {
         }
     }
 
-    /// When the event loop must next call [`Self::notify`].
+    /// Returns the time at which the event loop must next call [`Self::notify`].
     pub(super) fn due(&self) -> Option<Instant> {
         let check = (!self.reads.is_empty()).then_some(self.checked_at + CHECK_EVERY);
         self.schedule.due().into_iter().chain(check).min()
     }
 
-    /// Registers all reads with the instance that has taken over the replica.
+    /// Registers all reads with the new instance after instance recycling.
     pub(super) fn renew(&mut self, instance: &mut Instance) -> Result<(), Lost> {
         self.unused.clear();
         self.by_watch.clear();
@@ -242,7 +249,7 @@ impl Watches {
         if let Some(id) = self.by_key.get(&key) {
             return Ok(self.subscribe(*id));
         }
-        // Registered before the evaluation, so that no change is missed in between.
+        // Register the watch before the first evaluation, so that no change is missed in between.
         let watch = component.instance.watch(&request)?;
         let id = self.insert(key, request, watch);
         let watched = self.subscribe(id);
@@ -265,14 +272,14 @@ impl Watches {
         Ok(())
     }
 
-    /// Evaluates a read, and returns how long that took. A changed response is published, or held
-    /// until it is stored.
+    /// Evaluates a read and returns how long that took. A changed response is published, or held
+    /// until its state is stored.
     fn evaluate(&mut self, component: &mut Component, storage: &mut Storage, id: ReadId) -> Result<Duration, End> {
         let request = self.reads[&id].request.clone();
         let began = Instant::now();
         let response = component.query(&request)?;
         let (cost, must_store) = (began.elapsed(), component.disclosure(&request, &response).is_some());
-        // The call may have reset the replica.
+        // The query may have made the replica discard its state.
         self.reset_sessions(component.epoch);
         let Some(read) = self.reads.get_mut(&id) else { return Ok(cost) };
         read.evaluations += 1;
@@ -292,8 +299,11 @@ impl Watches {
     }
 }
 
-/// Every client has its own session token, but events do not depend on one that is satisfied.
-/// Other responses do, since they extend the token.
+/// Returns the key under which a request can share a read with other clients.
+///
+/// Each client has a different session token, but stream events do not depend on a token that is
+/// already satisfied, so it is left out. Other responses extend the token, so their keys include
+/// it.
 fn sharing_key(component: &mut Component, request: &Request) -> Result<SharingKey, End> {
     let Request { method, path, query, headers, body } = request;
     let (tokens, others): (Vec<_>, Vec<_>) = headers.iter().cloned().partition(|(name, _)| name == SESSION_HEADER);
@@ -303,7 +313,8 @@ fn sharing_key(component: &mut Component, request: &Request) -> Result<SharingKe
     Ok(SharingKey { request: format!("{method} {path}?{query} {headers:?} {body:?}"), omits_token })
 }
 
-/// Whether a cheap read with these session headers is served.
+/// Returns whether the replica has caught up with the session tokens in `headers`, by trying a
+/// cheap read.
 fn is_satisfied(component: &mut Component, headers: Vec<(String, String)>) -> Result<bool, End> {
     let (method, path) = ("GET".to_owned(), "/v1/data/ewflag/any".to_owned());
     let response = component.query(&Request { method, path, query: String::new(), headers, body: Vec::new() })?;

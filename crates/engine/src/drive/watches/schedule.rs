@@ -1,6 +1,7 @@
-//! Decides when stale reads are evaluated, so that they take a bounded share of a replica's time.
+//! Decides when stale watched reads are re-evaluated, so that they take a bounded share of a
+//! replica's time.
 //!
-//! Cheap and costly reads have separate queues and budgets: a watcher of a large key does not delay
+//! Cheap and costly reads have separate queues and budgets, so watching a large key does not delay
 //! the events of small ones.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,22 +11,22 @@ use tokio::time::Instant;
 
 use crate::drive::subscription::ReadId;
 
-/// A read that took longer than this to evaluate is costly.
+/// Reads whose last evaluation took longer than this go into the costly queue.
 const COSTLY: Duration = Duration::from_millis(2);
 
-/// The stale reads.
+/// The stale reads that are waiting to be re-evaluated.
 pub(super) struct Schedule {
     cheap: Queue,
     costly: Queue,
 }
 
-/// Reads in the order in which they may be evaluated, with a leaky bucket for their time.
+/// A queue of reads ordered by earliest evaluation time, rate-limited by a leaky bucket.
 struct Queue {
     by_time: BTreeSet<(Instant, ReadId)>,
     by_read: BTreeMap<ReadId, Instant>,
-    /// The reads get one part in this many of the replica's time.
+    /// The queue may use `1 / parts` of the replica's time.
     parts: u32,
-    /// How long they may run without a pause.
+    /// How long evaluations may run back to back before the rate limit applies.
     burst: Duration,
     paused_until: Option<Instant>,
 }
@@ -52,12 +53,12 @@ impl Schedule {
         }
     }
 
-    /// When the next read may be evaluated.
+    /// Returns the time at which the next read may be evaluated.
     pub(super) fn due(&self) -> Option<Instant> {
         self.first().map(|(at, _)| at)
     }
 
-    /// Takes the next read that may be evaluated now.
+    /// Removes and returns the next read that may be evaluated at `now`.
     pub(super) fn pop(&mut self, now: Instant) -> Option<ReadId> {
         let (_, read) = self.first().filter(|(at, _)| *at <= now)?;
         self.remove(read);
@@ -99,7 +100,8 @@ mod tests {
     const SMALL: Duration = Duration::from_micros(100);
     const LARGE: Duration = Duration::from_millis(100);
 
-    /// How often each of these always-stale reads is evaluated in a minute of virtual time.
+    /// Returns how often each of `reads` always-stale reads is evaluated in one minute of virtual
+    /// time.
     fn evaluations(reads: u64, cost: Duration) -> Vec<u32> {
         let (mut schedule, mut now, mut counts) = (Schedule::default(), Instant::now(), vec![0; reads as usize]);
         let end = now + Duration::from_secs(60);
@@ -118,7 +120,7 @@ mod tests {
     #[test]
     fn reads_share_their_budget_evenly() {
         assert_eq!(evaluations(10, LARGE), [12; 10], "a fifth of the minute");
-        assert!(evaluations(1_000, SMALL).iter().all(|count| (200..=201).contains(count)), "a third of it");
+        assert!(evaluations(1_000, SMALL).iter().all(|count| (200..=201).contains(count)), "a third of the minute");
     }
 
     #[test]
