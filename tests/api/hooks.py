@@ -1,4 +1,4 @@
-"""What schemathesis cannot read from the OpenAPI document, since JSON Schema has no way to say it."""
+"""Schemathesis hooks for API constraints that JSON Schema cannot express."""
 
 import re
 import uuid
@@ -7,7 +7,7 @@ import schemathesis
 
 CONTEXT_OF_AN_EMPTY_READ = "01-01-"
 
-# Documented refusals of requests that fit the schema: by status, a pattern of their message.
+# Documented errors for requests that match the schema, as a message pattern per HTTP status.
 EXPECTED = {
     400: r"use only one of `count`|`(fields|after)` and `top` cannot be used together|`after` must be the"
     r"|a key must be 1 to 1024 bytes, not \d{4}"
@@ -21,7 +21,7 @@ EXPECTED = {
 
 @schemathesis.hook
 def before_call(ctx, case, kwargs):
-    """Gives valid requests contexts that a replica takes and an unused key, so that they reach the store."""
+    """Sets valid session tokens and a new idempotency key, so valid requests reach the store."""
     if not case.meta.generation.mode.is_positive:
         return
     for name in list(case.headers):
@@ -33,7 +33,7 @@ def before_call(ctx, case, kwargs):
 
 @schemathesis.hook
 def filter_failure(ctx, failure, case, response):
-    """Keeps every finding but that one of those refusals was given. Their form is still checked."""
+    """Ignores status failures for the errors in EXPECTED. Their format is still checked."""
     is_about_status = type(failure).__name__ in ("RejectedPositiveData", "ServerError")
     pattern = EXPECTED.get(response.status_code)
     return not (is_about_status and pattern and re.search(pattern, response.text))

@@ -1,4 +1,4 @@
-"""The client commands against a gateway like a function URL: TLS, and signatures that botocore verifies."""
+"""Tests the CLI against a mock Lambda function URL that requires TLS and SigV4 signatures."""
 
 import http.client
 import http.server
@@ -62,7 +62,7 @@ def dayfly(*arguments, code=0, input=None, **variables):
 
 @pytest.fixture(scope="module")
 def run(tmp_path_factory):
-    """Runs a command against the gateway, behind which a cluster asks for tokens."""
+    """Yields a function that runs a command via the gateway, on a cluster that requires tokens."""
     authority, ca_file = trustme.CA(), tmp_path_factory.mktemp("tls") / "ca.pem"
     ca_file.write_bytes(b"\xef\xbb\xbf" + authority.cert_pem.bytes().replace(b"\n", b"\r\n"))
     tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -107,7 +107,7 @@ def test_every_command_gets_through(run, tmp_path):
 
 def test_types_of_lasp(run, tmp_path):
     table = tmp_path / "types.csv"
-    # The increment and the decrement that it covers cannot share a batch.
+    # A bounded counter's decrement cannot share a batch with the increment that provides its rights.
     rows = ["bcounter,t,increment,5", "bcounter,t,decrement,2", "twopset,t,remove,a", "lexcounter,t,decrement,4"]
     table.write_text("\n".join(["type,key,operation,value", *rows]))
     run("load", str(table), *SIGNED)

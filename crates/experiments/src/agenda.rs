@@ -1,4 +1,5 @@
-//! What is to happen, in the order of its time; of one moment, in the order in which it was planned.
+//! A queue of events ordered by virtual time. Events with equal times are returned in insertion
+//! order, which keeps runs deterministic.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,8 @@
-//! The broker as replicas reach it: what its queues do is `memory_broker`'s; what lines, latencies, work and accidents make of it is
-//! added here. It is handed one event after the other, in the order of virtual time, and says what reaches which replica when.
+//! The simulated message broker. `memory_broker` implements the queues, and this module adds
+//! bandwidth limits, latency, processing time and random faults. It handles events in virtual-time
+//! order and computes when each message reaches each replica.
 //!
-//! Of each copy of a message it is known what became of it ([`Tally`]); none is forgotten.
+//! [`Tally`] records the outcome of every queued copy of a message.
 
 mod tally;
 
@@ -18,26 +19,29 @@ use super::moment::Moment;
 use super::network::{Distances, Line};
 use super::scenario::{BrokerPart, Scenario};
 
-/// How many bytes of the log go to a reader at once.
+/// Approximate size of the batches in which the broker log is sent to a replica.
 const LOG_PIECE_BYTES: usize = 1 << 20;
-/// Who has a name that no replica has.
+/// Destination for frames addressed to an unknown replica name. It has no inbox, so those frames
+/// are unroutable.
 const NOBODY: NodeId = NodeId(u32::MAX);
 
-/// What the broker knows of a replica.
+/// The broker's connection state for one replica.
 #[derive(Debug)]
 struct Peer {
     place: usize,
     link: Option<u32>,
     line: Line,
-    /// When the last message sent to it arrives: later ones do not overtake it.
+    /// Arrival time of the last message sent to this replica. Later messages must not arrive
+    /// earlier.
     last_arrival: Moment,
-    /// What waits for its turn on the line, and when the last of it has left.
+    /// Messages that may still be waiting for bandwidth, each with the time at which its
+    /// transmission ends.
     leaving: VecDeque<(Moment, Message)>,
 }
 
 pub struct Broker {
     queues: dayfly_host::memory_broker::Broker<NodeId, Message>,
-    /// Its accidents, and what it takes its time for.
+    /// The scenario's `[broker]` settings, including fault rates and processing times.
     part: BrokerPart,
     retention: Moment,
     broker_mbit: f64,
@@ -45,12 +49,13 @@ pub struct Broker {
     chance: Chance,
     peers: Vec<Peer>,
     by_name: BTreeMap<String, NodeId>,
-    /// Its line to the outside.
+    /// The broker's outbound bandwidth, shared by all replicas.
     line: Line,
-    /// What it is busy with.
+    /// The broker's CPU, which processes one message at a time.
     work: Line,
     tally: Tally,
-    /// What is to reach replicas, in the order in which it was sent.
+    /// Inputs for replicas, in the order in which the broker sent them. The caller drains this
+    /// list.
     pub outgoing: Vec<Reach>,
 }
 
@@ -82,7 +87,7 @@ impl Broker {
         }
     }
 
-    /// Takes note of a replica that may come; replicas are numbered in the order of these calls.
+    /// Registers a new replica. Node ids are assigned in call order.
     pub fn expect(&mut self, name: &str, place: usize) {
         self.by_name.insert(name.to_owned(), NodeId(self.peers.len() as u32));
         let (line, last_arrival) = (Line::default(), Moment::ZERO);
@@ -102,7 +107,8 @@ impl Broker {
         }
     }
 
-    /// How many copies wait in queues, and how many are with consumers and not acknowledged.
+    /// Returns the number of queued message copies and the number of delivered but unacknowledged
+    /// ones.
     pub fn waiting(&self) -> (u64, u64) {
         let sources = [Source::Inbox, Source::Anyone, Source::Combiner];
         let queued = sources.map(|source| self.queues.waiting(source).count() as u64);
@@ -110,9 +116,7 @@ impl Broker {
         (queued.iter().sum(), held.iter().sum())
     }
 
-    // Links.
-
-    /// A replica's link comes about: its inbox is there from now on, and consumed.
+    /// Connects a replica, creates its inbox if necessary, and starts delivering from the inbox.
     pub fn attach(&mut self, id: NodeId, link: u32, now: Moment) {
         self.detach(id, now);
         self.peers[id.index()].link = Some(link);
@@ -123,7 +127,7 @@ impl Broker {
         self.hand_out(now);
     }
 
-    /// A replica's link is gone, in whichever way. What it has not acknowledged goes back.
+    /// Disconnects a replica and requeues the messages that it has not acknowledged.
     pub fn detach(&mut self, id: NodeId, now: Moment) {
         let peer = &mut self.peers[id.index()];
         if peer.link.take().is_none() {
@@ -143,9 +147,8 @@ impl Broker {
         self.hand_out(now);
     }
 
-    // Messages.
-
-    /// A frame reaches the broker. What a broken link had under way is lost, and nobody hears of it.
+    /// Routes a published frame and sends the outcome to the publisher. If the frame was sent on a
+    /// connection that has since closed, it is dropped without a receipt.
     pub fn publish(&mut self, from: NodeId, link: u32, frame: Frame, now: Moment) {
         let Frame { id, route, body, ttl_ms } = frame;
         if self.peers[from.index()].link != Some(link) {
@@ -161,7 +164,8 @@ impl Broker {
             let route = Route::from(&route).map(|name| self.by_name.get(name).copied().unwrap_or(NOBODY));
             let expires = ttl_ms.map(|ms| (now + Moment(u64::from(ms) * 1_000)).into());
             let message = dayfly_host::memory_broker::Message::new(Message { body, from, way }, expires);
-            // The queue `combiner` keeps what it has confirmed; only that the publisher sent it twice can happen.
+            // The `combiner` queue never loses a confirmed message, so only duplication is
+            // simulated for it.
             let loss = if way == Way::Combiner { 0.0 } else { self.part.loss };
             let arrived = self.queues.publish(&route, &message, now.into(), |_| {
                 let is_lost = self.chance.happens(loss);
@@ -185,7 +189,8 @@ impl Broker {
         self.outgoing.push((at, from, Input::Settled { link, receipt: Receipt { id, verdict } }));
     }
 
-    /// Sends a replica something of so many bytes. When it has left over the replica's line, and when it arrives.
+    /// Simulates sending `bytes` bytes to a replica. Returns the time at which transmission ends
+    /// and the arrival time.
     fn send(&mut self, id: NodeId, now: Moment, bytes: usize) -> (Moment, Moment) {
         let gone = if bytes > 0 { self.line.send(now, bytes, self.broker_mbit) } else { now };
         let peer = &mut self.peers[id.index()];
@@ -222,7 +227,7 @@ impl Broker {
         self.hand_out(now);
     }
 
-    /// Sends a replica the log as it stands, piece by piece.
+    /// Sends the current contents of the broker log to a replica, in batches.
     pub fn read_log(&mut self, id: NodeId, link: u32, now: Moment) {
         if self.peers[id.index()].link != Some(link) {
             return;
@@ -235,7 +240,7 @@ impl Broker {
                 bytes = 0;
             }
             bytes += message.body.bytes.len();
-            pieces.last_mut().expect("there is one from the beginning").push(Arc::clone(&message.body));
+            pieces.last_mut().expect("the list starts with one batch").push(Arc::clone(&message.body));
         }
         let count = pieces.len();
         for (index, bodies) in pieces.into_iter().enumerate() {

@@ -1,6 +1,8 @@
-//! Everything of a run but the replicas and their hosts: broker, platform, clients and the books, in one line of
-//! events. What it decides reaches a host after the least latency at the earliest, so hosts need not wait for it within
-//! that.
+//! The single-threaded part of the simulation: the broker, platform, clients and metrics, driven by
+//! one event queue.
+//!
+//! Its outputs reach a host no sooner than the minimum network latency, so hosts can run in
+//! parallel for that long without waiting for it.
 
 mod event;
 
@@ -23,11 +25,12 @@ use super::trace::{Trace, seed_for};
 
 #[derive(Debug)]
 enum ModelEvent {
-    /// A host's deed of that time reaches the broker, or is heard of by platform, clients and books.
+    /// An action that a host took at the given time reaches the broker, platform, clients or
+    /// metrics.
     Done(NodeId, Moment, Deed),
     Client(usize),
     Fill(usize),
-    /// An environment may have been idle since then for long enough.
+    /// Reclaims the environment if it has stayed frozen since the given time.
     Reclaim(NodeId, Moment),
     Keep,
     Outage(usize, bool),
@@ -53,7 +56,7 @@ struct Pending {
 
 #[derive(Default)]
 pub struct Round {
-    /// Replicas that come into being, in the order of their numbers.
+    /// Newly started replicas, ordered by node id.
     #[expect(clippy::vec_box, reason = "they are large, and passed from thread to thread")]
     pub born: Vec<Box<Node>>,
     pub reach: Vec<Reach>,
@@ -61,20 +64,20 @@ pub struct Round {
 
 #[derive(Default)]
 pub struct Books {
-    /// What the broker had counted when counting began.
+    /// The broker's counters at the end of the warm-up.
     pub before: Tally,
-    /// What it had counted at the end of the last interval.
+    /// The broker's counters at the end of the previous interval.
     last: Tally,
-    /// By kind of clients.
+    /// Request statistics, indexed by client group.
     pub requests: Vec<Requests>,
     pub sight: Sight,
-    /// From a replica's start until it had the whole database.
+    /// Bootstrap times, from the start of a replica until it has the whole database.
     pub fills: Times,
-    /// In how many awake periods, at most.
+    /// The largest number of awake periods that a replica needed to bootstrap.
     pub fill_periods_max: u32,
     pub lost_reasons: Vec<String>,
     pub series: Vec<Interval>,
-    /// How many requests succeeded up to the last interval.
+    /// Total successful requests at the end of the previous interval.
     told: u64,
 }
 
@@ -87,10 +90,10 @@ pub struct Center {
     pub clients: Clients,
     agenda: Agenda<ModelEvent>,
     ways: Vec<Way>,
-    /// The broker's line from outside.
+    /// The broker's inbound bandwidth, shared by all replicas.
     ingress: Line,
     chance: Chance,
-    /// Regions whose network is cut.
+    /// Regions that currently have a network outage.
     cut: BTreeSet<String>,
     pending: BTreeMap<u64, Pending>,
     last_followed: Option<Moment>,
@@ -136,7 +139,8 @@ impl Center {
     }
 
     fn plan_all(&mut self) {
-        // First of its moment: what happens then counts.
+        // Schedule `Begin` first, so that other events at the same instant are included in the
+        // metrics.
         self.plan(self.begin, ModelEvent::Begin);
         for (slot, at) in self.platform.first_starts().into_iter().enumerate() {
             self.plan(at, ModelEvent::Fill(slot));
@@ -166,12 +170,13 @@ impl Center {
         self.agenda.next()
     }
 
-    /// What nothing is ahead of: how far hosts may go by themselves.
+    /// Returns the minimum network latency, which bounds how far hosts can run ahead without
+    /// synchronizing.
     pub fn lookahead(&self) -> Moment {
         self.distances.least()
     }
 
-    /// A host has done something; it will be heard of here in its time.
+    /// Schedules a host's output to be handled after the appropriate network delay.
     pub fn hear(&mut self, from: NodeId, output: Output) {
         let Output { at, what } = output;
         let heard = match &what {
@@ -180,13 +185,14 @@ impl Center {
             }
             Deed::Publish { frame, .. } => self.arrival(from, at, frame.body.bytes.len()),
             Deed::Answer(_) | Deed::Complete { .. } | Deed::Frozen | Deed::Ended(_) => at + self.distances.to_client,
-            // Observers take no time; but what they see must not be heard of before hosts are as far.
+            // Observations have no real latency, but handling them sooner than the lookahead would
+            // put them into a window that has already been simulated.
             Deed::Seen { .. } | Deed::Gone { .. } => at + self.distances.least(),
         };
         self.plan(heard, ModelEvent::Done(from, at, what));
     }
 
-    /// When something of so many bytes that a host sends then reaches the broker.
+    /// Returns when a message of `bytes` bytes that a host sends at `at` reaches the broker.
     fn arrival(&mut self, from: NodeId, at: Moment, bytes: usize) -> Moment {
         let way = &mut self.ways[from.index()];
         let latency = self.distances.to_broker[way.place];
@@ -198,7 +204,7 @@ impl Center {
         way.last_arrival
     }
 
-    /// Lets everything happen that comes before that time. Gives what is to be done at hosts.
+    /// Handles all events before `end`. Returns the resulting new replicas and host inputs.
     pub fn run_until(&mut self, end: Moment) -> Round {
         while let Some((at, event)) = self.agenda.take(|next| next < end) {
             self.happen(event, at);

@@ -1,4 +1,5 @@
-//! Clients: what is asked of the cluster, when, and what follows from the answers.
+//! Simulated clients: when they send requests, and which follow-up requests depend on the
+//! responses.
 
 mod campaign;
 mod deed;
@@ -28,24 +29,25 @@ pub struct Wanted {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Then {
-    /// The answer is not looked at.
+    /// The response is ignored.
     Nothing,
-    /// The advertisements that are left: one is shown.
+    /// The response lists the remaining advertisements. The client shows one of them.
     Show,
-    /// The advertisements that are left: their counters are looked at.
+    /// The response lists the remaining advertisements. The client reads the counter of each.
     LookAt,
-    /// An advertisement's counter: perhaps it is taken down.
+    /// The response is an advertisement's impression count. The client removes the advertisement if
+    /// it has reached its limit.
     Judge { advertisement: String },
-    /// A decrement of this bounded counter: if it succeeded, the advertisement is shown.
+    /// The request decrements the bounded counter `stock`. Success counts as one impression.
     Count { stock: String },
-    /// The followers of who posts: it goes to their timelines.
+    /// The response lists the followers of `user`. The client writes a post to their timelines.
     Post { user: u32, deed: u64 },
 }
 
 #[derive(Debug)]
 struct Client {
     group: usize,
-    /// Among those of its group.
+    /// The client's index within its group.
     number: u64,
     target: Target,
     chance: Chance,
@@ -57,7 +59,7 @@ pub struct Clients {
     clients: Vec<Client>,
     sizes: Vec<u64>,
     zipfs: BTreeMap<usize, Zipf>,
-    /// The decrements that succeeded, by bounded counter.
+    /// Number of successful decrements of each bounded counter.
     pub sold: BTreeMap<String, u64>,
 }
 
@@ -105,27 +107,29 @@ impl Clients {
         self.clients[client].target
     }
 
-    /// When a client's first deed is; none: it has none.
+    /// Returns the time of a client's first action, or `None` if it never acts.
     pub fn first(&mut self, client: usize) -> Option<Moment> {
         let spec = &self.scenario.clients[self.clients[client].group];
         let start = Moment::from_s(self.scenario.warmup_s + spec.start_s);
         self.after(client, start, Chance::next_f64)
     }
 
-    /// When its next deed is, after one now; none: that was the last.
+    /// Returns the time of a client's next action after one at `now`, or `None` if the client has
+    /// finished.
     pub fn next(&mut self, client: usize, now: Moment) -> Option<Moment> {
         let next = self.after(client, now, |_| 1.0);
         let Client { group, deeds, .. } = self.clients[client];
         next.filter(|_| self.scenario.clients[group].deeds.is_none_or(|most| deeds < most))
     }
 
-    /// When a client has waited for its usual time, or of steady ones for such a share of it; none, if it is not active then.
+    /// Returns `from` plus the client's next wait, or `None` if that is past the client's active
+    /// period. For steady clients, `steady` returns the fraction of the interval to wait.
     fn after(&mut self, client: usize, from: Moment, steady: fn(&mut Chance) -> f64) -> Option<Moment> {
         let client = &mut self.clients[client];
         let spec = &self.scenario.clients[client.group];
         let share = match spec.rhythm {
             Rhythm::Steady => steady(&mut client.chance),
-            // What happens at random once in a time of 1.
+            // Exponential distribution with mean 1.
             Rhythm::Poisson => -(1.0 - client.chance.next_f64()).ln(),
         };
         let at = from + Moment::from_ms(spec.every_ms * share);
@@ -133,7 +137,8 @@ impl Clients {
         (at < Moment::from_s(self.scenario.warmup_s + spec.start_s + for_s)).then_some(at)
     }
 
-    /// Of how many advertisements the counters are to be read at the end, and how often each was to be shown.
+    /// Returns the number of advertisements and the impression limit of each, or `None` if the
+    /// scenario has no advertisement campaign.
     pub fn advertised(&self) -> Option<(u32, u64)> {
         self.scenario.clients.iter().find_map(|spec| match spec.does {
             Does::TakeDown(campaign) | Does::Contract(campaign) | Does::Stock(campaign) => {

@@ -1,4 +1,4 @@
-//! Figures of several reports, side by side.
+//! Formats the metrics of one or more reports side by side as a text table.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -10,7 +10,8 @@ use super::published::{Published, distinct};
 use super::report::Report;
 
 impl Report {
-    /// How many times ours a figure is that this stands beside, and that is of as many replicas.
+    /// Formats the ratio of a published result to this report's metric. Returns `None` unless the
+    /// report references that result, has the same cluster size and has a positive value.
     fn times(&self, theirs: &Published) -> Option<String> {
         let places = self.scenario.get("places").and_then(Value::as_array);
         let replicas = places.map(|places| places.iter().filter_map(|place| place.get("replicas")?.as_u64()).sum());
@@ -31,7 +32,8 @@ impl Report {
     }
 }
 
-/// A number as it stands in a table: whole ones whole, others with three digits after the point.
+/// Formats a number for a table: integers with thousands separators, other values with three
+/// decimals.
 pub fn shown(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() < 1e15 {
         let whole = HumanCount(number.abs() as u64);
@@ -40,11 +42,12 @@ pub fn shown(number: f64) -> String {
     format!("{number:.3}")
 }
 
-/// A table: a line a figure, a column a report; of two, by how much the second is more.
+/// Formats a table with one row per metric and one column per report. With exactly two reports,
+/// each row also shows the ratio of the second to the first.
 pub fn table(reports: &[Report]) -> String {
     let mut out = String::new();
     for (number, report) in reports.iter().enumerate() {
-        // A text cannot fail to be written into.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(out, "{}: {}", number + 1, report.title());
     }
     let names: BTreeSet<&String> = reports.iter().flat_map(|report| report.figures.keys()).collect();
@@ -100,7 +103,7 @@ mod tests {
         let table = table(&[Report { published: vec![published], ..told(2_000.0) }, told(3_000.5)]);
         let last = table.lines().last().expect("there are lines");
         assert!(table.contains("\nPublished by Them, with the ratio to Dayfly's result:\na_bytes"), "{table}");
-        // The second has nothing to do with it.
+        // The second report does not reference the published result, so its column shows `-`.
         assert!(last.contains("9,000     x4.500          -") && last.ends_with("  their way"), "{table}");
         assert!(table.starts_with("1: t (seed 1, trace )\n2: t"), "{table}");
         assert!(table.contains("2,000") && table.contains("3000.500  x1.500"), "{table}");

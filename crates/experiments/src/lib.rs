@@ -1,10 +1,14 @@
-//! The command `dayfly experiment`: a cluster of real replicas in a modelled world, under virtual time.
+//! The `dayfly experiment` command, which runs real replicas in a simulated environment with
+//! virtual time.
 //!
-//! What is real and what is not: each replica is an instance of the component, whose bytes are those that hosts run,
-//! called as hosts call it. All around it is a model: time and chance, the broker (`broker`), the network (`network`),
-//! the host of each replica (`node`), the platform with its keeper and its bill (`platform`), and clients (`clients`).
-//! `center` has all of these but the hosts; `run` puts them together; `measure` and `report` tell what was
-//! seen, `page` shows it. `month` is an experiment with a smaller model of its own.
+//! Each replica is an instance of the same component that hosts run, and is called in the same way.
+//! Everything else is simulated: time, randomness, the broker (`broker`), the network (`network`),
+//! each replica's host (`node`), the platform with its keeper and billing (`platform`), and the
+//! clients (`clients`).
+//!
+//! `coordinator` owns all simulated parts except the hosts, and `run` is the main loop. `measure`
+//! and `report` collect the results, and `page` renders them as HTML. `month` is a separate
+//! experiment with a smaller model.
 
 mod agenda;
 mod broker;
@@ -79,7 +83,8 @@ pub struct ExperimentArgs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a scenario. The same scenario, seed and binary produce the same results with any number of threads
+    /// Run a scenario. The same scenario, seed and binary produce the same results with any number
+    /// of threads
     Run(RunArgs),
     /// List the built-in scenarios
     List,
@@ -123,7 +128,8 @@ struct RunArgs {
     #[arg(long, short = 'n', value_name = "N")]
     replicas: Option<u32>,
 
-    /// Use one of the scenario's overlays, in which replicas gossip with neighbours instead of broadcasting [default: none]
+    /// Use one of the scenario's overlays, in which replicas gossip with neighbours instead of
+    /// broadcasting [default: none]
     #[arg(long, value_name = "NAME")]
     overlay: Option<String>,
 
@@ -159,10 +165,11 @@ struct RunArgs {
     quiet: bool,
 }
 
-/// Does what the arguments say, with replicas that are instances of this component.
+/// Runs a `dayfly experiment` subcommand. Replicas are instances of the WebAssembly `component`.
 ///
 /// # Errors
-/// A [`Wrong`] says what in arguments, scenarios or reports makes no sense; others, what could not be done.
+/// Returns [`Wrong`] if the arguments, a scenario or a report are invalid, and other errors if the
+/// run or I/O fails.
 pub fn experiment(args: &ExperimentArgs, component: &'static [u8]) -> anyhow::Result<ExitCode> {
     match &args.command {
         Command::Run(args) => return run_one(args, component),
@@ -241,7 +248,7 @@ fn run_one(args: &RunArgs, component: &'static [u8]) -> anyhow::Result<ExitCode>
     progress.end();
     let mut run = outcome?;
     let report = report(&mut run, args.note.as_deref())?;
-    // By way of a value, whose members are in alphabetical order.
+    // Convert to a `Value` first, so that object keys are sorted alphabetically.
     let json = serde_json::to_string_pretty(&serde_json::to_value(&report)?)?;
     if let Some(path) = &args.out {
         write(path, &(json.clone() + "\n"))?;
@@ -262,13 +269,13 @@ fn run_one(args: &RunArgs, component: &'static [u8]) -> anyhow::Result<ExitCode>
     Ok(ExitCode::SUCCESS)
 }
 
-/// A flag that Ctrl-C sets.
+/// Installs a Ctrl-C handler and returns the flag that it sets.
 fn stop_on_interrupt() -> anyhow::Result<Arc<AtomicBool>> {
     let stop = Arc::new(AtomicBool::new(false));
     ctrlc::set_handler({
         let stop = Arc::clone(&stop);
         move || {
-            // Whoever asks twice does not want to wait for a report.
+            // A second Ctrl-C exits immediately, without writing a report.
             if stop.swap(true, Ordering::Relaxed) {
                 std::process::exit(130);
             }
@@ -278,7 +285,8 @@ fn stop_on_interrupt() -> anyhow::Result<Arc<AtomicBool>> {
     Ok(stop)
 }
 
-/// Arguments, a scenario, a list or a report that cannot be used, and why. Nothing was run.
+/// An error in the arguments, a scenario, a table list or a report, detected before anything was
+/// run.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Wrong(pub String);

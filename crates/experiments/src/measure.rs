@@ -1,4 +1,4 @@
-//! What is measured while a run goes on.
+//! Metrics collected during a run: latencies, request outcomes, staleness and convergence times.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,8 @@ impl Times {
         self.0.push(time.0);
     }
 
-    /// Sums them up: percentiles are times that occurred (nearest rank). All are 0 where there are none.
+    /// Returns summary statistics with nearest-rank percentiles. All fields are 0 if there are no
+    /// samples.
     pub fn spread(&self) -> Spread {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
@@ -44,8 +45,8 @@ impl Times {
         }
     }
 
-    /// How they are distributed, in milliseconds: the least, and for each hundredth of them the time that it took at
-    /// most (nearest rank). None where there are none.
+    /// Returns the nearest-rank percentiles 0 to 100 in milliseconds, or an empty list if there are
+    /// no samples.
     pub fn percentiles_ms(&self) -> Vec<f64> {
         let mut sorted = self.0.clone();
         sorted.sort_unstable();
@@ -57,7 +58,7 @@ impl Times {
     }
 }
 
-/// As their spread.
+/// Serializes the summary statistics instead of the individual samples.
 impl Serialize for Times {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.spread().serialize(serializer)
@@ -67,22 +68,22 @@ impl Serialize for Times {
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Requests {
     pub asked: u64,
-    /// Writes that were answered with success, and what was not found by a reader.
+    /// Requests with a status below 400, or with status 404 (key not found).
     pub succeeded: u64,
-    /// Those that the replica refused (a status of 400 or more), by status.
+    /// Requests that the replica rejected, by HTTP status (400 or above, except 404).
     pub refused: BTreeMap<u16, u64>,
-    /// Those for which there was no replica, or none that was free.
+    /// Requests that the platform rejected because no replica existed or all were busy.
     pub turned_away: u64,
-    /// Those whose replica ended before it answered.
+    /// Requests whose replica stopped before responding.
     pub lost: u64,
-    /// From the request to its answer, of those that succeeded.
+    /// Latencies of the successful requests.
     pub times: Times,
 }
 
 #[derive(Debug)]
 struct Followed {
     applied: Moment,
-    /// Who has not told of it.
+    /// Replicas that have not reported seeing the write yet.
     pending: BTreeSet<NodeId>,
     seen: u64,
     last: Moment,
@@ -92,13 +93,13 @@ struct Followed {
 pub struct Sight {
     writes: BTreeMap<u64, Followed>,
     next: u64,
-    /// Of each write: until everybody had seen it who was awake when it was made and stayed so.
+    /// One sample per tracked write: the time until all replicas that stayed awake had seen it.
     pub convergence: Times,
-    /// Of each write and replica: until that had seen it.
+    /// One sample per tracked write and replica: the time until that replica had seen the write.
     pub staleness: Times,
-    /// Replicas that were asleep, or went to sleep or ended before they had seen it.
+    /// Number of times that a replica was frozen or stopped before it saw a tracked write.
     pub gone: u64,
-    /// The times of `staleness`, by the interval of the write.
+    /// The `staleness` samples, grouped by the interval in which the write was applied.
     by_interval: BTreeMap<u64, Times>,
     interval: Moment,
     begun: Moment,
@@ -109,7 +110,8 @@ impl Sight {
         Self { begun, interval, ..Self::default() }
     }
 
-    /// A write was applied, and is followed at these. Gives its number.
+    /// Starts tracking when the replicas in `at` see a write that was applied at `applied`. Returns
+    /// the write's id.
     pub fn follow(&mut self, applied: Moment, at: impl Iterator<Item = NodeId>) -> u64 {
         self.next += 1;
         let followed = Followed { applied, pending: at.collect(), seen: 0, last: applied };
@@ -132,7 +134,7 @@ impl Sight {
         }
     }
 
-    /// A replica will not see it in this awake period.
+    /// Stops waiting for replica `id` to see `write`, because the replica was frozen or stopped.
     pub fn gone(&mut self, write: u64, id: NodeId) {
         if let Some(followed) = self.writes.get_mut(&write)
             && followed.pending.remove(&id)
@@ -156,12 +158,12 @@ impl Sight {
         }
     }
 
-    /// How many writes some replica has still not seen.
+    /// Returns the number of tracked writes that some replica has not seen yet.
     pub fn open(&self) -> u64 {
         self.writes.len() as u64
     }
 
-    /// How stale what was written in an interval was elsewhere.
+    /// Returns the staleness statistics of the writes applied in `interval`.
     pub fn spread_of(&self, interval: u64) -> Option<Spread> {
         self.by_interval.get(&interval).map(Times::spread)
     }
@@ -169,7 +171,7 @@ impl Sight {
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Interval {
-    /// When it ended, in seconds since counting began.
+    /// End of the interval, in seconds since the warm-up ended.
     pub to_s: f64,
     pub replicas: u64,
     #[serde(default)]
@@ -177,11 +179,12 @@ pub struct Interval {
     pub succeeded: u64,
     pub published: Flow,
     pub delivered: Flow,
-    /// Of that, what went to one by name or to anyone: repair and bootstrap.
+    /// The part of `delivered` that was addressed to one replica or to the `anyone` queue, which is
+    /// repair and bootstrap traffic.
     pub repair: Flow,
     #[serde(default)]
     pub delivered_bytes: BTreeMap<String, u64>,
-    /// How long it took others to see the writes that were made in it and followed; none, if none was.
+    /// Staleness of the tracked writes applied in this interval, or `None` if there are no samples.
     pub staleness: Option<Spread>,
 }
 
@@ -223,7 +226,7 @@ mod tests {
         assert_eq!(sight.staleness.spread().count, 2);
         assert_eq!(sight.spread_of(1).map(|spread| spread.max_ms), Some(3.0));
         assert_eq!(sight.spread_of(0), None);
-        // Where there is nobody else, there is nothing to see.
+        // A write with no other replicas to wait for completes at once and adds no sample.
         sight.follow(Moment(0), std::iter::empty());
         assert_eq!((sight.open(), sight.convergence.spread().count), (0, 1));
     }

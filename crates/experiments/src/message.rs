@@ -1,4 +1,4 @@
-//! What travels between replicas, broker, platform and clients.
+//! Messages exchanged between the simulated hosts, broker, platform and clients.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use dayfly_engine::contract::{FrameId, Receipt, Request, Route};
 
 use super::moment::Moment;
 
-/// Names a replica of a run: its number in the order of starts. Never used twice.
+/// Identifies a replica within a run. Ids are assigned in start order and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NodeId(pub u32);
 
@@ -17,18 +17,18 @@ impl NodeId {
     }
 }
 
-/// A kind of route. Frames are opaque; that they go to somebody by name, or to anyone, is what repair looks like from
-/// outside.
+/// The kind of route that a frame takes. Frames are opaque to hosts, so repair traffic is
+/// recognized by its routes, `One` and `Anyone`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Way {
     Everyone,
-    /// To one by name: answers to requests for repair, and questions to a certain peer.
+    /// To one named replica: repair responses, and requests to a specific peer.
     One,
-    /// To some one: requests for repair.
+    /// To any one replica: repair requests.
     Anyone,
-    /// To the combiner: what it is to send to everyone.
+    /// To the combiner: deltas that it merges and broadcasts.
     Combiner,
-    /// To the log: snapshots.
+    /// To the broker log: snapshots.
     Log,
 }
 
@@ -56,26 +56,26 @@ impl Way {
     }
 }
 
-/// What a frame holds. All copies share it.
+/// The contents of a frame, shared by all of its queued copies.
 #[derive(Debug)]
 pub struct Body {
     pub bytes: Vec<u8>,
-    /// The bytes as one number, for traces.
+    /// Hash of `bytes`, used in the run's trace.
     pub digest: u64,
     pub elements: u64,
 }
 
-/// A frame as a replica publishes it.
+/// A frame that a replica publishes to the broker.
 #[derive(Debug)]
 pub struct Frame {
-    /// The sender's number for it.
+    /// The id assigned by the sender, which the broker's receipt refers to.
     pub id: FrameId,
     pub route: Route,
     pub body: Arc<Body>,
     pub ttl_ms: Option<u32>,
 }
 
-/// A frame in the broker.
+/// A frame in a broker queue, with its sender and route kind.
 #[derive(Clone, Debug)]
 pub struct Message {
     pub body: Arc<Body>,
@@ -92,40 +92,40 @@ impl AsRef<[u8]> for Message {
 #[derive(Clone, Debug)]
 pub struct Invocation {
     pub id: u64,
-    /// The request; none: it is only to be awake.
+    /// The HTTP request, or `None` if the invocation only wakes the replica.
     pub request: Option<Box<Request>>,
     pub wants_body: bool,
-    /// Whether it is to be followed who sees the write.
+    /// Whether to measure when other replicas see this request's write.
     pub follow: bool,
 }
 
-/// What reaches a replica's host from outside.
+/// An event that a replica's host receives from the broker, platform or coordinator.
 #[derive(Debug)]
 pub enum Input {
-    /// It is to be born.
+    /// Starts the replica.
     Start,
-    /// The link stands; so many messages wait.
+    /// Connection `link` is established, and the inbox holds `backlog` messages.
     Attached { link: u32, backlog: usize },
-    /// A message, over this link.
+    /// The broker delivers a message on connection `link`.
     Deliver { link: u32, source: Source, tag: u64, body: Arc<Body> },
-    /// A publish's outcome, over this link.
+    /// The broker reports the outcome of a publish on connection `link`.
     Settled { link: u32, receipt: Receipt },
-    /// What comes next in the log.
+    /// The next batch of the broker log. `end` marks the last batch.
     Log { link: u32, bodies: Vec<Arc<Body>>, end: bool },
-    /// The link is broken.
+    /// The broker connection was lost.
     Cut,
-    /// Somebody asks for something.
+    /// The platform invokes the replica.
     Invoke(Box<Invocation>),
-    /// To follow: whether it has seen what this token names.
+    /// Makes the host report when the replica has seen the write identified by the session `token`.
     Watch { write: u64, token: Arc<str> },
-    /// It ends at once.
+    /// Kills the replica without a graceful shutdown.
     Kill,
 }
 
-/// What is to reach a replica, and when.
+/// An input for a host, with its arrival time and recipient.
 pub type Reach = (Moment, NodeId, Input);
 
-/// What a replica's host does, and when. Times of one host ascend.
+/// An action of a replica's host and its time. The times of one host's outputs never decrease.
 #[derive(Debug)]
 pub struct Output {
     pub at: Moment,
@@ -134,41 +134,42 @@ pub struct Output {
 
 #[derive(Debug)]
 pub enum Deed {
-    /// Asks for a link.
+    /// Opens a broker connection with the id `link`.
     Attach { link: u32 },
-    /// Gives up its link, or has lost it with its life.
+    /// Closes the broker connection, or loses it because the replica stopped.
     Detach,
-    /// Hands the broker a frame.
+    /// Publishes a frame on connection `link`.
     Publish { link: u32, frame: Frame },
-    /// Takes messages of `anyone` from now on, or no more.
+    /// Starts (`true`) or stops (`false`) consuming the `anyone` queue.
     Serve(bool),
-    /// Acknowledges the messages that have these tags.
+    /// Acknowledges the messages with these delivery tags.
     Acknowledge(Vec<u64>),
-    /// Asks for the log.
+    /// Requests the contents of the broker log.
     ReadLog { link: u32 },
-    /// Answers an invocation.
+    /// Responds to an invocation.
     Answer(Box<Answer>),
-    /// Has the whole database, for the first time; so many awake periods were begun by then.
+    /// The replica finished its first bootstrap, after beginning `periods` awake periods.
     Complete { periods: u32 },
-    /// Is frozen from now on.
+    /// The replica is now frozen.
     Frozen,
-    /// Is no more.
+    /// The replica has stopped permanently.
     Ended(End),
-    /// Has seen a write that is followed.
+    /// The replica has seen a tracked write.
     Seen { write: u64 },
-    /// Will not see it: it was frozen or ended before.
+    /// The replica was frozen or stopped before it saw a tracked write.
     Gone { write: u64 },
 }
 
 #[derive(Debug)]
 pub struct Answer {
     pub id: u64,
-    /// The HTTP status; 0, if there was no request. 503 stands for a write that was not confirmed in time, too.
+    /// The HTTP status, or 0 if the invocation had no request. A write that the broker did not
+    /// confirm in time has status 503.
     pub status: u16,
     pub body: Vec<u8>,
-    /// When the replica had applied it.
+    /// The time at which the replica applied the request.
     pub applied: Moment,
-    /// What names the write, if it is to be followed.
+    /// The write's session token, if the write is tracked.
     pub token: Option<Arc<str>>,
 }
 

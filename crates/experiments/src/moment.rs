@@ -1,15 +1,17 @@
-//! Virtual time: microseconds since a run began. Nothing in a run asks for the real time.
+//! Virtual time, in microseconds since the start of a run. The simulation never reads the real
+//! clock.
 
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
 use dayfly_driver::Now;
 
-/// When virtual time begins on the replicas' wall clocks, in milliseconds since 1970: the first of January 2026, UTC.
-/// Any would do, as long as it is always the same: names of writers hold it.
+/// The replicas' wall-clock time at the start of a run (2026-01-01 UTC), in milliseconds since the
+/// Unix epoch. The value is arbitrary, but must be constant for runs to be reproducible, because
+/// writer ids contain a timestamp.
 const EPOCH_MS: u64 = 1_767_225_600_000;
 
-/// A moment of a run, or the time between two, in microseconds.
+/// A point in virtual time or a duration, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(pub u64);
 
@@ -17,7 +19,7 @@ impl Moment {
     pub const ZERO: Self = Self(0);
     pub const NEVER: Self = Self(u64::MAX);
 
-    /// So many milliseconds, to the nearest microsecond. What is negative is none.
+    /// Converts milliseconds, rounding to the nearest microsecond. Negative values become zero.
     pub fn from_ms(ms: f64) -> Self {
         Self((ms * 1_000.0).round().max(0.0) as u64)
     }
@@ -34,12 +36,12 @@ impl Moment {
         self.0 as f64 / 1_000_000.0
     }
 
-    /// What a replica's wall clock shows then, in milliseconds since 1970.
+    /// Returns the replicas' wall-clock time at this point, in milliseconds since the Unix epoch.
     pub fn wall_ms(self) -> u64 {
         EPOCH_MS + self.0 / 1_000
     }
 
-    /// From the earlier one to this; none, if this is the earlier.
+    /// Returns the time elapsed since `earlier`, saturating at zero.
     pub fn since(self, earlier: Self) -> Self {
         Self(self.0.saturating_sub(earlier.0))
     }

@@ -1,6 +1,8 @@
-//! The experiment `month`: sizes over weeks of short-lived replicas, with folding and without.
+//! The `month` experiment, which measures state size over weeks of short-lived replicas, with and
+//! without folding (garbage collection of dead writers).
 //!
-//! It needs stored state and the log, but no network and no platform, so it has a small model of its own.
+//! It needs checkpoints and the broker log but no network or platform, so it uses a separate,
+//! smaller model.
 
 mod cluster;
 mod run;
@@ -22,7 +24,7 @@ use crate::progress::simulated;
 use crate::scenario::within;
 use crate::{Progress, RunArgs, Wrong, shipped, stop_on_interrupt, write};
 
-/// What is measured: the name in a report, and the title.
+/// The measured metrics, as pairs of report name and display title.
 const FIGURES: [(&str, &str); 9] = [
     ("store_bytes", "store"),
     ("writers", "writers"),
@@ -35,10 +37,11 @@ const FIGURES: [(&str, &str); 9] = [
     ("read_ms", "popular counter: read time"),
 ];
 
-/// The hour that the last one is compared with. With the default retention the first writers are forgotten by then.
+/// The baseline hour that the last hour is compared with. With the default retention, the first
+/// writers have been garbage collected by then.
 const SETTLED_HOUR: u64 = 6;
 
-/// A scenario with a table `[month]`. `scenarios/month.toml` explains the fields.
+/// A scenario with a `[month]` table. `scenarios/month.toml` documents the fields.
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct MonthScenario {
@@ -67,18 +70,19 @@ struct MonthReport {
     runs: Vec<History>,
 }
 
-/// What one run measured.
+/// The measurements of one run, with or without folding.
 #[derive(Serialize)]
 struct History {
     name: &'static str,
-    /// Confirmed increments. A run fails if a counter differs from them.
+    /// Total confirmed increments. The run fails if a counter's value differs from its confirmed
+    /// increments.
     increments: u64,
-    /// The means of [`FIGURES`], by hour.
+    /// The mean of each metric in [`FIGURES`], by hour.
     hours: BTreeMap<u64, BTreeMap<&'static str, f64>>,
 }
 
 impl MonthScenario {
-    /// The scenario of this name or file; `None` if it is of the general kind.
+    /// Loads a built-in scenario or a scenario file. Returns `None` if it has no `[month]` table.
     pub fn find(name: &str) -> Result<Option<Self>, Wrong> {
         let text = shipped::text_of(name)?;
         let is_month = text.parse::<toml::Table>().is_ok_and(|table| table.contains_key("month"));
@@ -132,7 +136,7 @@ impl MonthScenario {
 }
 
 impl Month {
-    /// Takes over what the command line says, and checks the bounds.
+    /// Applies the command-line overrides and validates the settings.
     fn apply(&mut self, args: &RunArgs) -> Result<(), String> {
         if args.overlay.is_some() {
             return Err("a scenario with [month] has no overlays".to_owned());
@@ -147,7 +151,7 @@ impl Month {
 }
 
 impl MonthReport {
-    /// For each run a table in Markdown, of [`SETTLED_HOUR`] beside the last hour.
+    /// Formats one Markdown table per run, comparing [`SETTLED_HOUR`] with the last hour.
     fn table(&self) -> String {
         let row = |title: &str, [early, late, ratio]: [String; 3]| {
             format!("| {title:26} | {early:>13} | {late:>13} | {ratio:>7} |\n")

@@ -1,17 +1,17 @@
-//! How long messages take: latencies between places, and lines on which they queue.
+//! The network model: latencies between locations, and queueing for limited bandwidth.
 
 use super::moment::Moment;
 use super::scenario::{Network, Scenario};
 
 #[derive(Clone, Debug)]
 pub struct Distances {
-    /// From each place to the broker, one way.
+    /// One-way latency to the broker, indexed by location.
     pub to_broker: Vec<Moment>,
-    /// The line of each replica of a place, in megabits a second.
+    /// Bandwidth per replica in Mbit/s, indexed by location.
     pub mbit: Vec<f64>,
-    /// From a client, or the platform, to the replicas of its region, one way.
+    /// One-way latency from a client or the platform to a replica in the same region.
     pub to_client: Moment,
-    /// What chance adds to a latency at most, as a share of it.
+    /// Maximum random extra latency, as a fraction of the base latency.
     pub jitter: f64,
 }
 
@@ -31,13 +31,14 @@ impl Distances {
         }
     }
 
-    /// The least time that anything takes from one actor to another: so far ahead can each be run by itself.
+    /// Returns the minimum latency between any two simulated components. Each component can be
+    /// simulated independently for this long.
     pub fn least(&self) -> Moment {
         self.to_broker.iter().copied().fold(self.to_client, Moment::min)
     }
 }
 
-/// Between two places, each a region and a zone in it.
+/// Returns the one-way latency between two locations, each given as `[region, zone]`.
 fn latency(network: &Network, a: [&String; 2], b: [&String; 2]) -> Moment {
     let is_between = |pair: &&super::scenario::Pair| {
         let [one, other] = &pair.between;
@@ -53,7 +54,7 @@ fn latency(network: &Network, a: [&String; 2], b: [&String; 2]) -> Moment {
     Moment::from_ms(ms)
 }
 
-/// What a message takes on a line beyond its body: headers of AMQP, TCP and IP.
+/// Size of the AMQP, TCP and IP headers that are added to each message body.
 pub const MESSAGE_OVERHEAD_BYTES: usize = 64;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -62,15 +63,17 @@ pub struct Line {
 }
 
 impl Line {
-    /// Sends so many bytes at the earliest then. Gives when the last of them is gone.
+    /// Queues a message of `bytes` bytes for transmission at `mbit` Mbit/s. Returns the time at
+    /// which transmission ends.
     pub fn send(&mut self, now: Moment, bytes: usize, mbit: f64) -> Moment {
-        // A megabit a second is a bit a microsecond.
+        // 1 Mbit/s equals 1 bit per microsecond.
         let takes_us = ((bytes + MESSAGE_OVERHEAD_BYTES) as f64 * 8.0 / mbit).ceil() as u64;
         self.free_at = self.free_at.max(now) + Moment(takes_us);
         self.free_at
     }
 
-    /// Is busy for so long with something else. Gives when that is over.
+    /// Reserves the resource for the duration `time`, after any earlier work. Returns the end of
+    /// the reservation.
     pub fn occupy(&mut self, now: Moment, time: Moment) -> Moment {
         self.free_at = self.free_at.max(now) + time;
         self.free_at
@@ -86,7 +89,7 @@ mod tests {
         let text = "title = 'x'\nseconds = 1\nnetwork.pairs = [{ between = ['us', 'eu'], ms = 45 }]\nplaces = [\
              { region = 'eu', replicas = 1 }, { region = 'eu', zone = 'b', replicas = 1 }, \
              { region = 'us', replicas = 1 }, { region = 'ap', replicas = 1, mbit = 2 }]";
-        let distances = Distances::of(&Scenario::read(text).expect("it is well"));
+        let distances = Distances::of(&Scenario::read(text).expect("the scenario is valid"));
         assert_eq!(distances.to_broker, [Moment(250), Moment(750), Moment(45_000), Moment(40_000)]);
         assert_eq!(distances.mbit, [600.0, 600.0, 600.0, 2.0]);
         assert_eq!((distances.least(), distances.to_client), (Moment(250), Moment(750)));
@@ -95,7 +98,7 @@ mod tests {
     #[test]
     fn a_line_sends_one_after_the_other() {
         let mut line = Line::default();
-        // 936 bytes and 64 are 8,000 bits.
+        // 936 bytes plus 64 bytes of overhead are 8,000 bits.
         assert_eq!(line.send(Moment(10), 936, 8.0), Moment(1_010));
         assert_eq!(line.send(Moment(500), 936, 8.0), Moment(2_010));
         assert_eq!(line.send(Moment(5_000), 936, 16.0), Moment(5_500));

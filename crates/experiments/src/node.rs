@@ -1,9 +1,12 @@
-//! A replica and its host: a real instance of the component, driven by `dayfly-driver` as any other, but in virtual time.
+//! A simulated host and its replica: a real component instance, driven by `dayfly-driver` in
+//! virtual time.
 //!
-//! A host does nothing between two *turns*. It has a turn when something reached it, or when something is due; in it,
-//! it makes all calls that the driver asks for, each of which takes some virtual time. So messages that arrive while
-//! it is busy are taken in by one call, as they are in reality. Nothing here looks at another replica: what is to reach
-//! somebody is an [`Output`], and so any number of hosts may have their turns at once.
+//! A host runs in *turns*, which start when an input arrives or a timer is due. In a turn it makes
+//! all calls that the driver requests, each of which takes some virtual time. Messages that arrive
+//! meanwhile are batched into one later call, as on a real host.
+//!
+//! A host never accesses another replica and only emits [`Output`] values, so hosts can take their
+//! turns in parallel.
 
 mod counter;
 mod effects;
@@ -26,16 +29,17 @@ use super::trace::Trace;
 
 #[derive(Clone, Debug)]
 pub struct Habits {
-    /// Awake until killed; else only as long as invocations grant.
+    /// If true, the replica stays awake until it is killed. Otherwise it is only awake after an
+    /// invocation.
     pub stands: bool,
-    /// For how long it announces to be awake: a lease, or what an invocation grants.
+    /// Length of each awake period that the replica announces.
     pub awake: Moment,
-    /// After how long of quiet an awake period ends early.
+    /// Idle time after which an awake period ends early, or `None` if it never does.
     pub quiet: Option<Moment>,
-    /// From a wake until its link is asked for: a thaw.
+    /// Time that a frozen replica needs to resume before it connects to the broker.
     pub thaw: Moment,
     pub call: Moment,
-    /// What a KiB of frames takes besides, in microseconds.
+    /// Additional processing time per KiB of frames, in microseconds.
     pub kib_us: u64,
     pub counts_elements: bool,
 }
@@ -46,7 +50,8 @@ pub struct Neighbours {
     pub interval_ms: u32,
 }
 
-/// The same waits as those of `crates/engine`: a client's for the broker's confirmation, and a freeze's for what was sent.
+/// How long a client waits for the broker's confirmation. This timeout and `SETTLE_MAX`, the wait
+/// for pending publishes before a freeze, match those in `crates/engine`.
 const CONFIRM_MAX: Duration = Duration::from_secs(10);
 const SETTLE_MAX: Duration = Duration::from_secs(2);
 
@@ -60,24 +65,24 @@ enum Life {
 pub struct Node {
     id: NodeId,
     config: Config,
-    /// None: it speaks to everyone.
+    /// The replica's overlay neighbours, or `None` if it broadcasts to all replicas.
     overlay: Option<Arc<Neighbours>>,
     habits: Arc<Habits>,
     runtime: Runtime,
     seed: u64,
     clock: VirtualClock,
-    /// None before its birth and after its death.
+    /// The component instance, or `None` before the replica starts and after it stops.
     instance: Option<Instance>,
     life: Life,
     driver: Driver<Model>,
     link: Option<u32>,
     links: u32,
     inputs: Agenda<Input>,
-    /// Until when its calls take.
+    /// The virtual time at which the host's current calls finish.
     busy_until: Moment,
-    /// Writes that are followed, and what names them.
+    /// Tracked writes that this replica has not seen yet, as pairs of write id and session token.
     watches: Vec<(u64, Arc<str>)>,
-    /// It is to look whether it has seen some of them.
+    /// Whether a check of `watches` is already queued in the driver.
     is_looking: bool,
     serves_anyone: bool,
     has_been_complete: bool,
@@ -150,12 +155,12 @@ impl Node {
         self.driver.is_awake()
     }
 
-    /// Whether it is awake and has the whole database, as far as it knows.
+    /// Returns whether the replica is awake and considers its bootstrap finished.
     pub fn is_complete(&self) -> bool {
         self.is_awake() && self.serves_anyone
     }
 
-    /// How large its memory is, in bytes; 0, where there is none.
+    /// Returns the size of the instance's memory in bytes, or 0 if there is no instance.
     pub fn memory_bytes(&self) -> u64 {
         self.instance.as_ref().map_or(0, Instance::memory_bytes)
     }
@@ -164,7 +169,7 @@ impl Node {
         std::mem::take(&mut self.outputs)
     }
 
-    /// When it has its next turn; none: when something reaches it.
+    /// Returns the time of the host's next turn, or `None` if it is idle until an input arrives.
     pub fn next(&self) -> Option<Moment> {
         let input = self.inputs.next();
         let due = self.driver.due(self.busy_until.into()).filter(|_| self.life == Life::Begun);
@@ -172,7 +177,8 @@ impl Node {
         Some(next.max(self.busy_until))
     }
 
-    /// Has all its turns that come before that time. Afterwards [`Node::next`] is not before it.
+    /// Runs all turns that start before `end`. Afterwards, [`Node::next`] is not earlier than
+    /// `end`.
     pub fn run_until(&mut self, end: Moment, counter: &Counter) {
         while let Some(now) = self.next().filter(|next| *next < end) {
             while let Some((_, input)) = self.inputs.take(|next| next <= now) {
@@ -182,8 +188,9 @@ impl Node {
         }
     }
 
-    /// Asks the component something that belongs to no run: it costs no time, and nobody hears of it. Only after the
-    /// end. None where there is no instance any more.
+    /// Sends a GET request outside the simulation, taking no virtual time and discarding its
+    /// effects. Call this only after the run has ended. Returns the status and body, or `None` if
+    /// the instance is gone or fails.
     pub fn inquire(&mut self, path: &str) -> Option<(u16, Vec<u8>)> {
         let response = self.instance.as_mut()?.invoke(&get(path)).ok()?;
         Some((response.status, response.body))

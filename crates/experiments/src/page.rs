@@ -1,5 +1,5 @@
-//! Reports as one page of HTML that stands by itself: it asks for nothing from elsewhere, has no script, and follows from
-//! the reports alone. It is well-formed XML, too.
+//! Renders reports as one self-contained HTML page, without scripts or external resources. The
+//! output depends only on the reports, and is also well-formed XML.
 
 mod plot;
 mod plots;
@@ -19,7 +19,7 @@ use super::report::Report;
 use super::scenario::Scenario;
 use crate::Wrong;
 
-/// No policy of the page's own lets anything be fetched.
+/// The start of every page. Its content security policy blocks all external resources.
 const HEAD: &str = r#"<!DOCTYPE html>
 <html lang="en">
 <head>
@@ -45,7 +45,7 @@ impl Sheet {
         Ok(Self { told, scenario, name: String::new() })
     }
 
-    /// In the order of titles, sizes and seeds, and numbered in it.
+    /// Sorts the reports by title, cluster size and seed, and names them in that order.
     pub fn in_order(mut sheets: Vec<Self>) -> Vec<Self> {
         sheets.sort_by_cached_key(|sheet| {
             (sheet.scenario.title.clone(), sheet.scenario.replicas(), sheet.scenario.seed, sheet.told.trace.clone())
@@ -69,7 +69,7 @@ impl Sheet {
     }
 }
 
-/// A text as it may stand in XML: escaped, and without what XML cannot say.
+/// Escapes `text` for XML and removes characters that XML cannot represent.
 fn escaped(text: &str) -> String {
     let sayable = |c: &char| matches!(c, '\n' | '\t') || !(c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}'));
     escape(text.chars().filter(sayable).collect::<String>()).into_owned()
@@ -119,7 +119,7 @@ pub fn page(sheets: &[Sheet]) -> anyhow::Result<String> {
     Ok(out)
 }
 
-/// A page of one picture and a preformatted text.
+/// Renders a page with one SVG image and a block of preformatted text.
 pub fn plain_page(title: &str, svg: &str, text: &str) -> String {
     format!("{}{svg}<pre>{}</pre>\n</body>\n</html>\n", opening(title), escaped(text))
 }
@@ -131,7 +131,7 @@ fn opening(title: &str) -> String {
 
 fn paragraph(out: &mut String, class: &str, text: &str) {
     if !text.is_empty() {
-        // A text cannot fail to be written into, here and below.
+        // Writing to a `String` cannot fail, so this module ignores the result of `writeln!`.
         let _ = writeln!(out, "<p class=\"{class}\">{}</p>", escaped(text));
     }
 }
@@ -140,7 +140,7 @@ fn section(out: &mut String, title: &str, plots: &str) {
     let _ = writeln!(out, "<h2>{title}</h2>\n<div class=\"plots\">\n{plots}</div>");
 }
 
-/// A row's heading and its cells.
+/// A table row: its heading and its cells.
 type Row = (String, Vec<String>);
 
 fn row((head, cells): Row) -> String {
@@ -157,7 +157,8 @@ fn table(out: &mut String, head: &[&str], rows: impl Iterator<Item = Row>) {
     );
 }
 
-/// What makes the run one that can be repeated.
+/// Writes a table of the parameters needed to reproduce the run, such as the seed and component
+/// hash.
 fn facts(out: &mut String, sheet: &Sheet) {
     let told = &sheet.told;
     let facts = [
@@ -193,7 +194,7 @@ fn figures(out: &mut String, sheets: &[Sheet]) {
     table(out, &head, names.into_iter().map(row));
 }
 
-/// What others published, each with ours of as many replicas.
+/// Writes a table that compares each published result with the run of the same cluster size.
 fn published(out: &mut String, sheets: &[Sheet]) {
     let all = distinct(sheets.iter().flat_map(|sheet| &sheet.told.published));
     if all.is_empty() {
@@ -204,7 +205,8 @@ fn published(out: &mut String, sheets: &[Sheet]) {
             theirs.replicas.is_none_or(|replicas| replicas == sheet.scenario.replicas())
                 && sheet.told.published.contains(theirs)
         };
-        // Of several that stand beside it, the one that stands beside the fewest is the closest: it names the same overlay.
+        // If several runs reference this result, prefer the one with the fewest references. It is
+        // the most specific match, because it names the same overlay.
         let ours = sheets.iter().filter(is_alike).min_by_key(|sheet| sheet.told.published.len());
         let ours = ours.and_then(|sheet| sheet.told.figures.get(&theirs.figure));
         let ratio = ours.filter(|ours| **ours > 0.0).map(|ours| format!("{:.2}", theirs.value / ours));
@@ -223,10 +225,10 @@ fn published(out: &mut String, sheets: &[Sheet]) {
     table(out, &head, all.into_iter().map(row));
 }
 
-/// What else a report says, but for its series: a row a value.
+/// Writes a table of the report's remaining fields, one row per value.
 fn rest(out: &mut String, sheet: &Sheet) {
     out.push_str("<h2>Other report fields</h2>\n");
-    // How long it took differs from run to run; the page does not.
+    // Omit `wall`, which differs between runs, so that the page is reproducible.
     let told = sheet.told.rest.iter().filter(|(name, _)| *name != "wall");
     table(out, &["name", "value"], told.flat_map(|(name, value)| values(name, value)));
 }

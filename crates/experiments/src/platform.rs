@@ -1,4 +1,5 @@
-//! A model of the platform: it starts replicas, gives them invocations, and ends them; with a keeper that wakes them.
+//! The simulated platform, which starts, invokes and kills replicas. It includes the keeper, which
+//! wakes frozen replicas and replaces dead ones.
 
 mod bill;
 mod presence;
@@ -21,14 +22,15 @@ use super::trace::seed_for;
 
 pub const KEEPER_ROUND: Moment = Moment(1_000_000);
 const LIFE_MAX: f64 = 3.0;
-/// Over how long the growth of a platform is bounded.
+/// The period to which the `platform.ramp` limit on new environments applies.
 const RAMP: Moment = Moment(10_000_000);
 
 #[derive(Default)]
 pub struct Orders {
     pub reach: Vec<Reach>,
     pub born: Vec<Birth>,
-    /// Whose idleness is to be looked at, and when: if it is as old then, the environment is reclaimed.
+    /// Idle checks to schedule, as (check time, replica, freeze time). The environment is reclaimed
+    /// if it has stayed frozen until the check.
     pub reclaim: Vec<(Moment, NodeId, Moment)>,
 }
 
@@ -41,23 +43,23 @@ pub struct Birth {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     Slot(usize),
-    /// To any of this region, by its first place.
+    /// Any replica in the region of the location with this index.
     Region(usize),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused {
     NoReplica,
-    /// All are busy, and there may be no more, or not yet.
+    /// All environments are busy, and the concurrency or ramp limit prevents starting another.
     Throttled,
 }
 
-/// A place in the cluster that is to have a replica.
+/// A position in the cluster that the platform keeps filled with a replica.
 #[derive(Debug)]
 struct Slot {
     place: usize,
     node: Option<NodeId>,
-    /// It was filled once: from now on whoever keeps slots filled looks at it.
+    /// Whether the slot's start time has passed. The keeper ignores the slot until then.
     is_begun: bool,
 }
 
@@ -72,13 +74,13 @@ struct Environment {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct Census {
-    /// Started, those included that were there when counting began.
+    /// Replicas started, including those already running when the warm-up ended.
     pub started: u64,
-    /// Killed at random, by age, or by an outage.
+    /// Replicas killed at random, at the end of their lifetime, or by an outage.
     pub killed: u64,
     pub reclaimed: u64,
     pub lost: u64,
-    /// Invocations, also the keeper's.
+    /// All invocations, including the keeper's.
     pub invocations: u64,
     pub cold_starts: u64,
     pub throttled: u64,
@@ -92,16 +94,17 @@ pub struct PlatformModel {
     runtime: Runtime,
     seed: u64,
     chance: Chance,
-    /// From here to any replica of the region.
+    /// One-way latency from the platform to a replica.
     distance: Moment,
     slots: Vec<Slot>,
-    /// The place of each of those that fill the slots first, by their numbers.
+    /// Location index of each initial replica, indexed by node id.
     born_at: Vec<usize>,
     environments: BTreeMap<NodeId, Environment>,
     has_power: Vec<bool>,
     next_node: u32,
     next_invocation: u64,
-    /// In which span of [`RAMP`] how many were started beyond those that are kept.
+    /// The index of the current [`RAMP`] period, and the number of environments started on demand
+    /// in it.
     grown: (u64, u32),
     account: Account,
     presence: Presence,
@@ -148,7 +151,7 @@ impl PlatformModel {
         platform
     }
 
-    /// When each slot is filled first, in their order.
+    /// Returns the time at which each slot starts its first replica.
     pub fn first_starts(&self) -> Vec<Moment> {
         let mut nth = vec![0u32; self.scenario.places.len()];
         let at = |slot: &Slot| {
@@ -165,7 +168,7 @@ impl PlatformModel {
         self.slots.iter().map(|slot| slot.place).collect()
     }
 
-    /// Counts from now on. Replicas that live were started.
+    /// Resets the statistics at the end of the warm-up. Running replicas count as started.
     pub fn begin(&mut self, now: Moment) {
         self.account.begin(now);
         self.presence.begin(self.environments.values().map(|environment| &environment.life), now);
@@ -176,7 +179,8 @@ impl PlatformModel {
         self.account.cost(now)
     }
 
-    /// How long replicas were frozen since; none, if nobody freezes them.
+    /// Returns the share of time that replicas were frozen since the warm-up, or `None` for
+    /// long-running replicas.
     pub fn frozen_share(&self, now: Moment) -> Option<Frozen> {
         let lives = self.environments.values().map(|environment| &environment.life);
         (!self.habits.stands).then(|| self.presence.frozen(lives, now))
@@ -223,7 +227,7 @@ impl PlatformModel {
             ..self.config.clone()
         };
         if id.0 == 0 {
-            // Nobody can be there already.
+            // The first replica has no peer to bootstrap from.
             config.bootstrap_ms = 0;
         }
         let seed = seed_for(self.seed, "replica", id.0.into());
@@ -255,7 +259,7 @@ impl PlatformModel {
     fn hand_over(&mut self, id: NodeId, invocation: Invocation, now: Moment, orders: &mut Orders) {
         self.census.invocations += 1;
         let stands = self.habits.stands;
-        let environment = self.environments.get_mut(&id).expect("only who is there is given anything");
+        let environment = self.environments.get_mut(&id).expect("only existing environments are invoked");
         environment.used = now;
         environment.open.push(invocation.id);
         if !stands {
@@ -265,7 +269,7 @@ impl PlatformModel {
         orders.reach.push((now + self.distance, id, Input::Invoke(Box::new(invocation))));
     }
 
-    /// Sends a request where it is to go. Gives the number by which its answer will be known.
+    /// Routes a request to a replica. Returns the invocation id that its response will carry.
     pub fn request(
         &mut self,
         target: Target,
@@ -286,8 +290,8 @@ impl PlatformModel {
         Ok(number)
     }
 
-    /// Chooses who takes a request: of the idle ones the last used, else one that is awake, if it may be shared, else a
-    /// new one.
+    /// Chooses an environment for a request: the most recently used idle one, otherwise the least
+    /// loaded one if sharing is enabled, otherwise a new one.
     fn choose(&mut self, place: usize, now: Moment, orders: &mut Orders) -> Result<NodeId, Refused> {
         let places = &self.scenario.places;
         let region = &places[place].region;
@@ -327,7 +331,7 @@ impl PlatformModel {
     pub fn frozen(&mut self, id: NodeId, at: Moment, orders: &mut Orders) {
         let idle = Moment::from_s(self.scenario.platform.idle_s);
         if let Some(environment) = self.environments.get_mut(&id)
-            // What it was given since then wakes it again.
+            // An invocation that is already in flight will wake the replica again.
             && environment.open.is_empty()
         {
             environment.life.idle_since = Some(at);
@@ -346,7 +350,8 @@ impl PlatformModel {
         }
     }
 
-    /// A replica has ended. Gives the invocations that nobody will answer.
+    /// Removes a replica that has stopped. Returns the ids of its invocations that will get no
+    /// response.
     pub fn ended(&mut self, id: NodeId, at: Moment, is_killed: bool, now: Moment, orders: &mut Orders) -> Vec<u64> {
         let Some(environment) = self.environments.remove(&id) else { return Vec::new() };
         match (environment.is_doomed, is_killed) {

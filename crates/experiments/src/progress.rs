@@ -1,6 +1,7 @@
-//! The progress line of an experiment.
+//! Formats the progress line that is shown while an experiment runs.
 
-/// The line: simulated time, real time, and how long it will go on if it goes on as it did.
+/// Formats the simulated time, the elapsed real time, and an estimate of the remaining time at the
+/// average speed so far.
 pub(super) fn simulated(virtual_s: f64, total_s: f64, real_s: f64, replicas: usize) -> String {
     let left = if virtual_s > 0.0 {
         format!("about {} left", clock(real_s / virtual_s * (total_s - virtual_s)))

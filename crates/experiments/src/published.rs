@@ -1,4 +1,4 @@
-//! Figures that others published: tables that the program carries within it, with their sources.
+//! Results from published papers, embedded as CSV tables so that reports can be compared with them.
 
 use std::collections::BTreeSet;
 
@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub struct Published {
-    /// Of what, by its name in the report: `delivered_bytes`, ….
+    /// The name of the corresponding report metric, such as `delivered_bytes`.
     pub figure: String,
     pub of: String,
-    /// Of how many replicas; none: of as many as ours.
+    /// The cluster size of the result, or `None` if it applies to the scenario's own size.
     pub replicas: Option<u32>,
-    /// Its value, in the unit of the report.
+    /// The published value, in the unit of the report metric.
     pub value: f64,
     pub source: String,
 }
@@ -23,7 +23,7 @@ impl Published {
     }
 }
 
-/// The tables by name, as `published/README.md` tells.
+/// The embedded CSV tables by name. `published/README.md` describes them.
 const TABLES: &[(&str, &str)] = &[
     ("enes-icde19", include_str!("../published/enes-icde19.csv")),
     ("lasp-ppdp17", include_str!("../published/lasp-ppdp17.csv")),
@@ -37,9 +37,9 @@ pub struct Row<'a> {
     pub overlay: &'a str,
     pub algorithm: &'a str,
     pub replicas: u32,
-    /// What of our reports means the same.
+    /// The name of the report metric that this result corresponds to.
     pub figure: &'a str,
-    /// None: that run failed.
+    /// The published value, or `None` if the paper reports that the run failed.
     pub value: Option<f64>,
 }
 
@@ -66,7 +66,8 @@ fn read(text: &str) -> Result<(&str, Vec<Row<'_>>), String> {
     Ok((source, rows.collect::<Result<_, _>>()?))
 }
 
-/// The source and the rows that `TABLE: WORKLOAD`, `TABLE: WORKLOAD OVERLAY` or `TABLE: WORKLOAD OVERLAY ALGORITHM` names.
+/// Returns the citation and the rows selected by `reference`, which has the form `TABLE: WORKLOAD
+/// [OVERLAY [ALGORITHM]]`.
 pub fn rows(reference: &str) -> Result<(&'static str, Vec<Row<'static>>), String> {
     let (name, rest) = reference.split_once(": ").ok_or_else(|| {
         format!(
@@ -94,7 +95,7 @@ pub fn rows(reference: &str) -> Result<(&'static str, Vec<Row<'static>>), String
     Ok((source, meant))
 }
 
-/// The figures among them; runs that failed have none.
+/// Returns the published results selected by `reference`, omitting runs that failed.
 pub fn named(reference: &str) -> Result<Vec<Published>, String> {
     let (source, rows) = rows(reference)?;
     let figures: Vec<Published> = rows.iter().filter_map(|row| published(row, source)).collect();
@@ -105,7 +106,7 @@ pub fn named(reference: &str) -> Result<Vec<Published>, String> {
     }
 }
 
-/// Each figure once, in the order in which they stand beside ours.
+/// Removes duplicate results and sorts the rest into display order.
 pub fn distinct<'a>(all: impl Iterator<Item = &'a Published>) -> Vec<&'a Published> {
     let mut distinct: Vec<&Published> = Vec::new();
     for figure in all {
@@ -117,7 +118,8 @@ pub fn distinct<'a>(all: impl Iterator<Item = &'a Published>) -> Vec<&'a Publish
     distinct
 }
 
-/// In which order figures stand beside published ones: elements first, since bytes depend on the encoding as well.
+/// Returns the sort key of a metric. Element counts come first because, unlike byte counts, they do
+/// not depend on the encoding.
 fn order(figure: &str) -> (bool, &str) {
     (!figure.ends_with("_elements"), figure)
 }
@@ -136,13 +138,13 @@ fn published(row: &Row<'_>, source: &str) -> Option<Published> {
 pub mod tests {
     use super::*;
 
-    /// The figures of reports that something is published of.
+    /// The report metrics for which published results exist.
     const FIGURES: &[&str] = &["delivered_bytes", "delivered_to_others_bytes", "delivered_to_others_elements"];
 
-    /// All rows, with the name of their table.
+    /// Returns the rows of all embedded tables, each with its table's name.
     pub fn all() -> Vec<(&'static str, Row<'static>)> {
         let of_table = |(name, text): &(&'static str, &'static str)| {
-            let rows = read(text).expect("it is sound").1;
+            let rows = read(text).expect("the table is valid").1;
             rows.into_iter().map(|row| (*name, row)).collect::<Vec<_>>()
         };
         TABLES.iter().flat_map(of_table).collect()
@@ -172,9 +174,9 @@ pub mod tests {
     fn a_scenario_names_a_workload_and_may_name_an_overlay() {
         let lasp = named("lasp-ppdp17: advertisement-counter").expect("it is there");
         let most = lasp.iter().map(|figure| figure.value).fold(0.0, f64::max);
-        // Three curves of six sizes, of which two runs failed.
+        // The paper has three curves with six cluster sizes each, and two of those runs failed.
         assert_eq!((lasp.len(), most), (16, 41.6e9));
-        // The floor on any overlay: events times the nodes that have not made them.
+        // The lower bound for any overlay is the number of updates times the number of other nodes.
         let tree = named("enes-icde19: gset tree").expect("it is there");
         let elements = tree.iter().filter(|figure| figure.figure == "delivered_to_others_elements");
         assert_eq!(elements.map(|figure| figure.value).fold(f64::MAX, f64::min), 21_000.0);

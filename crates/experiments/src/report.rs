@@ -1,6 +1,6 @@
-//! The report of a run: JSON, with a version of its form.
+//! The versioned JSON report of a run.
 //!
-//! All but `wall` follows from scenario, seed and component alone: two runs of the same have the same.
+//! Every field except `wall` is determined by the scenario, the seed and the component.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -18,13 +18,14 @@ use super::published::Published;
 use super::run::Run;
 use crate::Wrong;
 
-/// The version of a report's form: another number, if what a figure means changes or one goes.
+/// Version of the report format. Increment it when a metric is removed or changes its meaning.
 const SCHEMA: u32 = 1;
 
-/// What stands in every report, so that nobody takes it for more than it is.
+/// A disclaimer included in every report, so that results are not mistaken for cloud measurements.
 const NATURE: &str = "Each replica was a real instance of the component. The broker, network, platform, clients and time were simulated.";
 
-/// A report. What an earlier program did not write into it is missing.
+/// The results of one run. Fields that are missing in reports from older versions get default
+/// values.
 #[derive(Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub struct Report {
@@ -32,11 +33,11 @@ pub struct Report {
     pub nature: String,
     pub version: String,
     pub component: String,
-    /// It was ended before its time: figures are of what there was.
+    /// Whether the run was interrupted, in which case the metrics cover only the completed part.
     pub interrupted: bool,
-    /// How long was counted, in virtual seconds.
+    /// Length of the measured period, in virtual seconds.
     pub counted_s: f64,
-    /// The figures that `compare` sets side by side.
+    /// The scalar metrics, which `dayfly experiment compare` lists.
     pub figures: Figures,
     pub trace: String,
     pub scenario: Value,
@@ -47,12 +48,13 @@ pub struct Report {
     pub distributions: Distributions,
     pub series: Vec<Interval>,
     pub published: Vec<Published>,
-    /// What is only shown: requests, broker, platform, cost and others; and `wall`, which differs from run to run.
+    /// Untyped sections such as `requests`, `broker`, `platform` and `cost`. They include `wall`,
+    /// which holds real resource use and differs between runs.
     #[serde(flatten)]
     pub rest: BTreeMap<String, Value>,
 }
 
-/// Figures by name, in alphabetical order. A name ends in its unit.
+/// Scalar metrics, sorted by name. Each name includes its unit.
 pub type Figures = BTreeMap<String, f64>;
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
@@ -61,15 +63,15 @@ pub struct Directions {
     pub delivered: Flow,
 }
 
-/// How times are distributed, in milliseconds: the least, and for each hundredth of them the time that it took at most.
-/// Empty where there are none.
+/// Percentiles 0 to 100 of the measured durations, in milliseconds. A list is empty if there were
+/// no samples.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub struct Distributions {
-    /// Until everybody had seen a write.
+    /// Time until all awake replicas had seen a write.
     pub convergence_ms: Vec<f64>,
-    /// Until another replica had.
+    /// Time until a given other replica had seen a write.
     pub staleness_ms: Vec<f64>,
-    /// Until a newcomer had the whole database.
+    /// Time until a new replica had finished bootstrapping.
     pub fill_ms: Vec<f64>,
 }
 
@@ -127,8 +129,9 @@ fn looks(run: &mut Run) -> Figures {
     figures
 }
 
-/// How often each advertisement was to be shown, and how often each was, as a complete replica knew at the end. A bounded
-/// counter would hide an overcount, so there the clients are asked.
+/// Returns the impression limit and each advertisement's final impression count, read from a
+/// bootstrapped replica. A bounded counter's value would hide an overcount, so for those the
+/// clients' successful decrements are used instead.
 fn advertisements(run: &mut Run) -> (u64, Vec<u64>) {
     let Some((count, wanted)) = run.center.clients.advertised() else { return (0, Vec::new()) };
     let sold = &run.center.clients.sold;
@@ -143,7 +146,8 @@ fn advertisements(run: &mut Run) -> (u64, Vec<u64>) {
     (wanted, (0..count).map(&mut shown).collect())
 }
 
-/// The most advertisements that the view of some replica still offers at the end; none where there is no such view.
+/// Returns the largest number of advertisements left in any replica's view, or `None` if the view
+/// does not exist.
 fn offered(run: &mut Run) -> Option<usize> {
     let views = run.nodes.iter_mut().filter_map(|node| node.inquire(VIEW_PATH));
     views.filter(|(status, _)| *status == 200).map(|(_, body)| texts(&body).len()).max()
@@ -179,7 +183,8 @@ pub fn report(run: &mut Run, note: Option<&str>) -> anyhow::Result<Report> {
         ("delivered_to_others", others),
     ];
     if run.scenario.active_overlay().is_none() {
-        // In an overlay writes go to somebody by name too, and from outside cannot be told from repair.
+        // In an overlay, deltas are also addressed to single replicas, so repair traffic cannot be
+        // identified by its route.
         flows.push(("repair_delivered", sum(&tally.delivered[Way::One as usize..=Way::Anyone as usize])));
     }
     for (name, flow) in flows {
@@ -225,7 +230,7 @@ pub fn report(run: &mut Run, note: Option<&str>) -> anyhow::Result<Report> {
     let rest = json!({
         "requests": requests.collect::<BTreeMap<_, _>>(),
         "broker": tally,
-        // Of the whole run, warm-up included: whether each copy is accounted for, and how many are still there.
+        // Unlike `broker`, these counts cover the whole run, including the warm-up.
         "copies": { "accounted": accounted, "waiting": waiting, "unacknowledged": unacknowledged },
         "platform": platform.census,
         "cost": cost,
@@ -263,18 +268,19 @@ pub fn report(run: &mut Run, note: Option<&str>) -> anyhow::Result<Report> {
     })
 }
 
-/// The processor time of all threads of this process, in user and kernel mode, as Linux tells it.
+/// Returns the user and system CPU time of this process in seconds, from Linux's `/proc`.
 fn processor_seconds() -> Option<f64> {
-    /// `USER_HZ`, which is part of the kernel's interface.
+    /// `USER_HZ`, the clock tick rate used in `/proc`, which is fixed by the kernel ABI.
     const TICKS_PER_SECOND: f64 = 100.0;
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
-    // The program's name, in brackets, may have spaces. `utime` and `stime` are the 12th and 13th field behind it.
+    // The command name in parentheses may contain spaces. `utime` and `stime` are the 12th and 13th
+    // fields after it.
     let times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
     Some(times.map(|ticks| ticks.parse::<f64>().ok()).sum::<Option<f64>>()? / TICKS_PER_SECOND)
 }
 
-/// The most memory that this process has had, as Linux tells it. The pages of the component's data that all replicas share are
-/// there once, and Linux counts them for each replica: they are left out.
+/// Returns the peak resident memory of this process, from Linux's `/proc`. Shared memory is
+/// subtracted, because Linux counts the component's shared data pages once per replica.
 fn memory_peak_bytes() -> Option<u64> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let bytes = |name: &str| {

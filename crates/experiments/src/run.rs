@@ -1,10 +1,12 @@
-//! A run: replicas and centre, one window of virtual time after the other.
+//! The simulation's main loop, which advances the hosts and the coordinator in windows of virtual
+//! time.
 //!
-//! Whatever goes from a host to the centre or back takes the least latency at least. So hosts may go on by themselves until
-//! that long after the next thing that happens at the centre; and as what they do now gets there no sooner than that, a
-//! window is two latencies long where much happens. In it all hosts have their turns at once. Then what each did is passed
-//! on, in the order of the replicas' numbers, and the centre follows. So the outcome does not depend on the number of
-//! threads.
+//! Every message between a host and the coordinator takes at least the minimum latency. Hosts can
+//! therefore run independently until one latency after the coordinator's next event. Their own
+//! outputs also need one latency to cause such an event, so a window is up to two latencies long.
+//!
+//! Within a window, hosts run in parallel. Their outputs are then passed to the coordinator in node
+//! id order, so the result does not depend on the number of threads.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -33,20 +35,20 @@ const CLUSTER: &str = "experiment";
 pub struct Run {
     pub scenario: Arc<Scenario>,
     pub component_hash: String,
-    /// Replicas, those that have ended too, in the order of their numbers.
+    /// All replicas, including stopped ones, indexed by node id.
     #[expect(clippy::vec_box, reason = "they are large, and passed from thread to thread")]
     pub nodes: Vec<Box<Node>>,
     pub center: Center,
     pub now: Moment,
     pub interrupted: bool,
-    /// How long it took in real time.
+    /// Wall-clock duration of the run.
     pub took: Duration,
     pub threads: usize,
-    /// How many windows there were, and how many turns of replicas' hosts in them.
+    /// The number of time windows, and the total number of host turns in them.
     pub windows: (u64, u64),
 }
 
-/// The configuration of all replicas, but for name, region and zone.
+/// Returns the configuration shared by all replicas. The platform sets the name, region and zone.
 fn config(scenario: &Scenario, component_hash: &str) -> Config {
     let replica = &scenario.replica;
     Config {
@@ -71,7 +73,8 @@ fn config(scenario: &Scenario, component_hash: &str) -> Config {
 
 struct Progressing {
     nodes: Vec<Option<Box<Node>>>,
-    /// When each has its next turn, as far as the agenda knows.
+    /// The time of each host's next turn, indexed by node id. Heap entries with a different time
+    /// are stale.
     scheduled: Vec<Moment>,
     agenda: BinaryHeap<Reverse<(Moment, NodeId)>>,
 }
@@ -88,7 +91,7 @@ impl Progressing {
     }
 
     fn schedule(&mut self, id: NodeId) {
-        let node = self.nodes[id.index()].as_ref().expect("replicas are here between windows");
+        let node = self.nodes[id.index()].as_ref().expect("hosts are returned to the scheduler after each window");
         let next = node.next().unwrap_or(Moment::NEVER);
         if self.scheduled[id.index()] != next {
             self.scheduled[id.index()] = next;
@@ -98,7 +101,7 @@ impl Progressing {
         }
     }
 
-    /// Takes those out that have a turn before that time, in the order of their numbers.
+    /// Removes and returns the hosts that have a turn before `end`, ordered by node id.
     #[expect(clippy::vec_box, reason = "they are large, and passed from thread to thread")]
     fn take_due(&mut self, end: Moment) -> Vec<Box<Node>> {
         let mut ids = Vec::new();
@@ -113,7 +116,7 @@ impl Progressing {
     }
 }
 
-/// Runs a scenario with these bytes of the component, until its end or until `stop` is set.
+/// Runs a scenario with the given WebAssembly component until the scenario ends or `stop` is set.
 pub fn run(
     scenario: Scenario,
     component: &[u8],
@@ -122,7 +125,7 @@ pub fn run(
     progress: &Progress,
 ) -> anyhow::Result<Run> {
     let scenario = Arc::new(scenario);
-    // No call is stopped: how long one takes in real time decides nothing in a run that can be repeated.
+    // Disable the call timeout, because a reproducible run must not depend on real time.
     let limits = Limits { instances: scenario.instances(), memory_bytes: scenario.memory_mib() << 20, call_ms: 0 };
     let began = Instant::now();
     let runtime = Runtime::new(component, limits)?;
@@ -136,7 +139,8 @@ pub fn run(
     let (mut now, mut windows, mut turns) = (Moment::ZERO, 0, 0);
     let mut told = began;
     let pool = ThreadPoolBuilder::new().num_threads(threads).thread_name(|number| format!("replicas-{number}"));
-    // All of it is done on the pool's threads, so that none has to be woken for what the others wait for.
+    // Run the whole loop on the pool's threads, so that a thread outside the pool does not have to
+    // be woken after every window.
     pool.build().context("cannot start a worker thread")?.install(|| {
         while !stop.load(Ordering::Relaxed) {
             let [turn, event] = [progressing.next(), center.next()].map(|next| next.unwrap_or(Moment::NEVER));
@@ -163,7 +167,10 @@ pub fn run(
             }
             for (at, id, input) in reach {
                 assert!(at >= until, "{input:?} reaches {id:?} within the window");
-                progressing.nodes[id.index()].as_mut().expect("replicas are here between windows").reach(at, input);
+                progressing.nodes[id.index()]
+                    .as_mut()
+                    .expect("hosts are returned to the scheduler after each window")
+                    .reach(at, input);
                 ids.push(id);
             }
             ids.sort_unstable();

@@ -1,4 +1,4 @@
-//! What an experiment is: a file in TOML, read and checked. `check` knows the bounds.
+//! The TOML format of experiment scenarios, with defaults. The `check` module validates scenarios.
 
 mod check;
 mod clients;
@@ -15,7 +15,8 @@ pub use self::overlay::{Overlay, Topology};
 use super::published::{self, Published};
 use crate::Wrong;
 
-/// Defines a part of a scenario: its fields, each with its default and, if it is a number, its bounds.
+/// Defines a scenario table as a struct whose fields each have a default and, optionally, a valid
+/// range.
 macro_rules! part {
     ($(#[$about:meta])* $part:ident {
         $($(#[$doc:meta])* $field:ident: $type:ty = $default:expr $(, $bounds:expr)?;)*
@@ -42,42 +43,45 @@ macro_rules! part {
     };
 }
 
-/// A run goes forward in steps of the least latency: a very small one would make it very slow.
+/// The valid range of latencies. A run advances in steps of the smallest latency, so smaller values
+/// would make it very slow.
 const LATENCY_MS: RangeInclusive<f64> = 0.05..=10_000.0;
 
-/// An experiment. Every part but `title`, `seconds` and `places` has defaults; what a file says beyond is refused.
+/// The description of an experiment. Only `title`, `seconds` and `places` are required, and unknown
+/// fields are rejected.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// What it is, in a line.
+    /// A one-line description of the scenario.
     pub title: String,
-    /// What it is for, and what in it is a choice of ours.
+    /// The scenario's purpose, and which parameters were chosen here instead of taken from a paper.
     #[serde(default)]
     pub about: String,
-    /// What all chance is drawn from.
+    /// The seed from which all randomness is derived.
     #[serde(default = "one")]
     pub seed: u64,
-    /// How long replicas have to find together before anything is counted, in seconds.
+    /// Time for replicas to discover each other before measurement begins, in seconds.
     #[serde(default)]
     pub warmup_s: f64,
-    /// How long clients are active, in seconds. Figures count from here.
+    /// How long clients are active, in seconds. Measurement starts with this phase.
     pub seconds: f64,
-    /// How long the cluster is left to itself at the end, in seconds. It counts too.
+    /// How long the cluster keeps running after the clients stop, in seconds. This phase is
+    /// measured too.
     #[serde(default)]
     pub settle_s: f64,
     pub places: Vec<Place>,
     #[serde(default)]
     pub replica: ReplicaPart,
-    /// The overlay of `overlays` in which replicas speak to their neighbours; none: they speak to everyone.
+    /// The name of the entry in `overlays` to use, or `None` if replicas broadcast to all peers.
     pub overlay: Option<String>,
-    /// The overlays that there are to choose from, by name.
+    /// The overlay topologies that the scenario can run with, by name.
     #[serde(default)]
     pub overlays: BTreeMap<String, Overlay>,
     #[serde(default)]
     pub network: Network,
     #[serde(default)]
     pub broker: BrokerPart,
-    /// Who starts replicas, freezes and ends them.
+    /// The simulated platform that starts, freezes and kills replicas.
     #[serde(default)]
     pub platform: Platform,
     #[serde(default)]
@@ -86,11 +90,11 @@ pub struct Scenario {
     pub outages: Vec<Outage>,
     #[serde(default)]
     pub measure: Measure,
-    /// Figures that others published and that come with the program, to stand beside: `TABLE: WORKLOAD`,
-    /// `TABLE: WORKLOAD OVERLAY` or `TABLE: WORKLOAD OVERLAY ALGORITHM`, of `crates/experiments/published`.
+    /// References to results in `crates/experiments/published` to compare with, each of the form
+    /// `TABLE: WORKLOAD [OVERLAY [ALGORITHM]]`.
     #[serde(default)]
     pub published_from: Vec<String>,
-    /// Further ones, of whichever source.
+    /// Additional published results to compare with, defined in the scenario itself.
     #[serde(default)]
     pub published: Vec<Published>,
 }
@@ -98,73 +102,78 @@ pub struct Scenario {
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub struct Place {
-    /// The region, 1 to 32 characters of `a-z`, `0-9`, `-`.
+    /// The region name: 1 to 32 characters from `a-z`, `0-9` and `-`.
     pub region: String,
-    /// The zone in it; likewise.
+    /// The zone name, with the same syntax as the region name.
     #[serde(default = "zone_a")]
     pub zone: String,
     pub replicas: u32,
-    /// The line of each replica here, each way, in megabits a second; none: `network.replica_mbit`.
+    /// Bandwidth per replica and direction in Mbit/s. Defaults to `network.replica_mbit`.
     pub mbit: Option<f64>,
-    /// When they are started, in seconds since the beginning of the run.
+    /// Start time of the first replica in this location, in seconds since the run began.
     #[serde(default)]
     pub start_s: f64,
-    /// Over how many seconds their starts are spread evenly.
+    /// The period over which the replicas' start times are evenly spread, in seconds.
     #[serde(default)]
     pub spread_s: f64,
 }
 
 part! {
-    /// How each replica is configured (`wit/lifecycle.wit`), and how fast its processor is.
+    /// The configuration of every replica (see `wit/lifecycle.wit`) and its simulated CPU speed.
     ReplicaPart {
-        /// Up to which size a frame is filled, in KiB.
+        /// Target size of a frame, in KiB.
         frame_kib: u32 = 64, 4.0..=1_024.0;
-        /// How long a sleeper is kept, in seconds; inboxes too.
+        /// How long the cluster keeps a dormant replica and its inbox, in seconds.
         retention_s: f64 = 7_200.0, 1.0..=604_800.0;
-        /// By how much clocks may disagree, in milliseconds. (They agree.)
+        /// The clock skew that replicas tolerate, in milliseconds. Simulated clocks have no skew.
         skew_ms: u64 = 2_000, 0.0..=60_000.0;
-        /// Writes within this time share a frame, in milliseconds.
+        /// The window in which writes are batched into one frame, in milliseconds.
         burst_ms: u32 = 5, 0.0..=1_000.0;
-        /// How much a repair brings, in KiB.
+        /// Maximum amount of data fetched by one repair request, in KiB.
         repair_kib: u32 = 256;
-        /// How long a newcomer waits for an answer, in milliseconds. The first replica of all does not ask.
+        /// How long a new replica waits for a bootstrap response, in milliseconds. The cluster's
+        /// first replica does not bootstrap.
         bootstrap_ms: u32 = 1_000, 1.0..=60_000.0;
-        /// The bound of the store, in MiB.
+        /// Size limit of the store, in MiB.
         store_mib: u64 = 64, 1.0..=1_024.0;
-        /// How many may be awake before there is a combiner.
+        /// A combiner is used when more than this number of replicas are awake.
         combine_above: u32 = 32, 0.0..=100_000.0;
-        /// How long the combiner gathers, in milliseconds.
+        /// How long the combiner collects deltas before broadcasting them, in milliseconds.
         combine_ms: u32 = 100, 1.0..=60_000.0;
-        /// How much the broker keeps of the log, in MiB; 0: nothing.
+        /// Size limit of the broker log, in MiB. 0 disables the log.
         log_mib: u64 = 0;
-        /// For how long a standing replica announces to be awake, in seconds; it renews at half.
+        /// The awake period that a long-running replica announces, in seconds. It is renewed
+        /// halfway through.
         lease_s: f64 = 60.0, 1.0..=3_600.0;
-        /// The most memory an instance may have, in MiB; none: four times the store's bound.
+        /// Memory limit per instance, in MiB. Defaults to four times `store_mib`.
         memory_mib: Option<u64> = None;
-        /// What a call costs of virtual time, in microseconds.
+        /// Virtual time taken by each component call, in microseconds.
         call_us: u64 = 5, 0.0..=1_000_000.0;
-        /// What a KiB of frames, in or out, costs besides, in microseconds. By default what it took on the machine where
-        /// this was written, with counters of a thousand writers; fewer, larger entries take less.
+        /// Additional virtual time per KiB of frames sent or received, in microseconds. The default
+        /// was measured on a development machine with counters of a thousand writers. Frames with
+        /// fewer, larger entries are faster.
         kib_us: u64 = 70, 0.0..=1_000_000.0;
     }
 }
 
 part! {
-    /// How far things are from each other. A message takes its latency, its jitter, and its turn on the lines between.
+    /// Network settings. A message's delay is the sum of latency, jitter and queueing for
+    /// bandwidth.
     Network {
-        /// One way within a zone, in milliseconds.
+        /// One-way latency within a zone, in milliseconds.
         same_zone_ms: f64 = 0.25, LATENCY_MS;
-        /// One way between zones of a region, in milliseconds.
+        /// One-way latency between zones of a region, in milliseconds.
         same_region_ms: f64 = 0.75, LATENCY_MS;
-        /// One way between regions that `pairs` does not name, in milliseconds.
+        /// One-way latency between regions that are not listed in `pairs`, in milliseconds.
         other_region_ms: f64 = 40.0, LATENCY_MS;
-        /// Between regions that are named.
+        /// Latencies between specific pairs of regions.
         pairs: Vec<Pair> = Vec::new();
-        /// What chance adds to a latency at most, as a share of it. Messages of one link keep their order.
+        /// Maximum random extra latency, as a fraction of the base latency. Messages on one
+        /// connection stay in order.
         jitter: f64 = 0.1, 0.0..=10.0;
-        /// The line of each replica, each way, in megabits a second.
+        /// Bandwidth per replica and direction, in Mbit/s.
         replica_mbit: f64 = 600.0, 0.001..=1_000_000.0;
-        /// The line of the broker, each way, in megabits a second.
+        /// Bandwidth of the broker per direction, in Mbit/s.
         broker_mbit: f64 = 10_000.0, 0.001..=1_000_000.0;
     }
 }
@@ -173,36 +182,39 @@ part! {
 #[serde(deny_unknown_fields)]
 pub struct Pair {
     pub between: [String; 2],
-    /// One way, in milliseconds.
+    /// One-way latency between the two regions, in milliseconds.
     pub ms: f64,
 }
 
 part! {
-    /// The broker: where it is, its bounds, and what it does wrong.
+    /// The broker's location, queue limits and fault rates.
     BrokerPart {
-        /// Its region; none: that of the first place.
+        /// The broker's region. Defaults to the region of the first entry in `places`.
         region: Option<String> = None;
-        /// Its zone; none: that of the first place.
+        /// The broker's zone. Defaults to the zone of the first entry in `places`.
         zone: Option<String> = None;
-        /// What an inbox holds, in KiB; at it, the oldest is dropped.
+        /// Capacity of an inbox, in KiB. A full inbox drops its oldest message.
         inbox_kib: u64 = 16 << 10, 1.0..=16_777_216.0;
-        /// What the queue `anyone` holds, in KiB; at it, publishing fails.
+        /// Capacity of the `anyone` queue, in KiB. Publishing to a full queue fails.
         anyone_kib: u64 = 4 << 10, 1.0..=16_777_216.0;
-        /// What the queue `combiner` holds, in KiB; at it, publishing fails.
+        /// Capacity of the `combiner` queue, in KiB. Publishing to a full queue fails.
         combiner_kib: u64 = 64 << 10, 1.0..=16_777_216.0;
-        /// How many messages a consumer holds unacknowledged.
+        /// Maximum number of unacknowledged messages per consumer.
         prefetch: u32 = 4_096, 1.0..=65_535.0;
-        /// How many of the queue `anyone`.
+        /// Maximum number of unacknowledged messages per consumer of the `anyone` queue.
         anyone_prefetch: u32 = 16, 1.0..=65_535.0;
-        /// The share of copies, one for each queue that a message goes to, that are lost.
+        /// The probability that a message is lost, drawn separately for each destination queue.
         loss: f64 = 0.0, 0.0..=1.0;
-        /// The share of copies that come twice.
+        /// The probability that a message is duplicated, drawn separately for each destination
+        /// queue.
         duplication: f64 = 0.0, 0.0..=1.0;
-        /// The share of publishes that fail: half of them arrive all the same.
+        /// The probability that a publish is reported as failed. Half of those messages are still
+        /// delivered.
         failure: f64 = 0.0, 0.0..=1.0;
-        /// How long a connection takes to come about beyond its two ways, in milliseconds.
+        /// Time to establish a connection, in addition to one round trip, in milliseconds.
         connect_ms: f64 = 2.0, 0.0..=60_000.0;
-        /// What a message costs it, in microseconds; it handles them one by one.
+        /// The broker's processing time per message, in microseconds. It processes one message at a
+        /// time.
         message_us: f64 = 2.0, 0.0..=1_000_000.0;
     }
 }
@@ -210,10 +222,12 @@ part! {
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
 pub enum PlatformKind {
-    /// Replicas run until they are killed, awake throughout; each client has one of its own.
+    /// Long-running replicas that stay awake until they are killed. Each client uses one fixed
+    /// replica.
     #[default]
     Standing,
-    /// Functions: woken by invocations, frozen between them, reclaimed when idle. Requests go to any of the region.
+    /// Serverless functions, which are woken by invocations, frozen between them and reclaimed when
+    /// idle. A request can go to any replica in the client's region.
     Functions,
 }
 
@@ -229,31 +243,37 @@ pub enum Processor {
 part! {
     Platform {
         kind: PlatformKind = PlatformKind::Standing;
-        /// From its invocation until a new environment's replica is called, in milliseconds.
+        /// Delay between an invocation and the start of a new environment's replica, in
+        /// milliseconds.
         cold_start_ms: f64 = 60.0, 0.0..=600_000.0;
-        /// From its invocation until a frozen environment goes on, in milliseconds.
+        /// Delay between an invocation and the resumption of a frozen environment, in milliseconds.
         thaw_ms: f64 = 2.0, 0.0..=600_000.0;
-        /// For how long an invocation keeps a replica awake, in seconds.
+        /// How long an invocation keeps a replica awake, in seconds.
         awake_s: f64 = 30.0, 0.1..=3_600.0;
-        /// After how long of quiet it is frozen before that, in milliseconds; none: it stays awake.
+        /// Idle time after which a replica is frozen early, in milliseconds. If unset, it stays
+        /// awake for all of `awake_s`.
         quiet_ms: Option<f64> = None, 0.0..=3_600_000.0;
-        /// Whether one that is awake takes further requests (`dayfly up` and Spin), or only once it is frozen (Lambda).
+        /// Whether an awake replica accepts further requests, as on `dayfly up` and Spin. Otherwise
+        /// it accepts the next one only after it is frozen, as on Lambda.
         shares: bool = false;
-        /// After how long of being frozen an environment is reclaimed, in seconds.
+        /// How long an environment may stay frozen before it is reclaimed, in seconds.
         idle_s: f64 = 420.0, 0.1..=604_800.0;
-        /// How long a replica lives on average, in seconds: it is killed at a random time, after three times that at most.
+        /// Mean lifetime of a replica, in seconds. Lifetimes are exponentially distributed and
+        /// capped at three times this value.
         mean_life_s: Option<f64> = None, 0.1..=2_678_400.0;
-        /// How long each lives, in seconds.
+        /// Fixed lifetime of every replica, in seconds.
         life_s: Option<f64> = None, 0.1..=2_678_400.0;
-        /// The keeper wakes each that has been frozen for so long, in seconds; none: nobody does.
+        /// The keeper wakes a replica that has been frozen for this many seconds. If unset, the
+        /// keeper never wakes frozen replicas.
         wake_every_s: Option<f64> = None, 0.1..=604_800.0;
-        /// Whether the keeper starts new ones for those that are gone.
+        /// Whether stopped replicas are replaced with new ones.
         replaces: bool = true;
-        /// The most environments at once.
+        /// Maximum number of concurrent environments.
         environments: u32 = 1_000;
-        /// By how many they may grow in ten seconds, beyond those that are kept.
+        /// Maximum number of environments started on demand per ten seconds, not counting those
+        /// that the keeper starts.
         ramp: u32 = 1_000, 0.0..=1_000_000.0;
-        /// The memory that is paid for, in MiB.
+        /// Billed memory per environment, in MiB.
         memory_mib: u32 = 128, 128.0..=10_240.0;
         processor: Processor = Processor::Arm64;
     }
@@ -262,9 +282,10 @@ part! {
 #[derive(Clone, Copy, Debug, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
 pub enum OutageKind {
-    /// Its links to the broker break, and none comes about. Its clients reach its replicas.
+    /// The region's replicas lose their broker connections and cannot reconnect. Local clients can
+    /// still reach them.
     Network,
-    /// Its replicas are killed, and none is started.
+    /// The region's replicas are killed, and no new ones start.
     Power,
 }
 
@@ -273,21 +294,21 @@ pub enum OutageKind {
 pub struct Outage {
     pub region: String,
     pub kind: OutageKind,
-    /// From when on, in seconds after the warm-up.
+    /// Start of the outage, in seconds after the warm-up.
     pub from_s: f64,
     pub to_s: f64,
 }
 
 part! {
-    /// What is measured beyond what costs nothing.
+    /// Settings for measurements that slow down the simulation.
     Measure {
-        /// Of which writes it is followed when each replica sees them: at most one in so many milliseconds; 0: of all.
-        /// None: of none.
+        /// Minimum interval between writes whose staleness and convergence are measured, in
+        /// milliseconds. 0 tracks every write, and `None` disables tracking.
         follow_every_ms: Option<f64> = Some(1_000.0), 0.0..=86_400_000.0;
-        /// Whether the elements in frames are counted. Each frame is given to a fresh instance, which tells how many it
-        /// had.
+        /// Whether to count the elements in frames. Each frame is decoded by a separate component
+        /// instance to do so.
         elements: bool = true;
-        /// How long an interval of the series is, in seconds.
+        /// Length of each interval in the report's time series, in seconds.
         series_s: f64 = 10.0, 0.001..=86_400.0;
     }
 }
@@ -301,13 +322,13 @@ fn zone_a() -> String {
 }
 
 impl Scenario {
-    /// Reads and checks a file's text. An error tells what is wrong, and where.
+    /// Parses and validates a scenario. The error names the invalid field.
     pub fn read(text: &str) -> Result<Self, Wrong> {
         let scenario: Self = toml::from_str(text).map_err(|error| Wrong(error.to_string()))?;
         scenario.checked()
     }
 
-    /// The same, if all that it says is within its bounds; else an error that tells what is not.
+    /// Returns the scenario if it is valid, or an error that names the invalid field.
     pub fn checked(self) -> Result<Self, Wrong> {
         self.check().map_err(Wrong)?;
         Ok(self)
@@ -317,7 +338,8 @@ impl Scenario {
         self.places.iter().map(|place| place.replicas).sum()
     }
 
-    /// The same with so many replicas: places keep their shares, as far as numbers are whole. Each keeps one at least.
+    /// Scales the scenario to `replicas` replicas. Locations keep their proportions up to rounding,
+    /// with at least one replica each.
     pub fn with_replicas(mut self, replicas: u32) -> Self {
         let before = f64::from(self.replicas());
         let mut left = replicas;
@@ -331,7 +353,8 @@ impl Scenario {
         self
     }
 
-    /// The same in one of its overlays, beside what was published of that.
+    /// Selects the overlay `name`, and uses its title and published results in place of the
+    /// scenario's.
     pub fn in_overlay(mut self, name: &str) -> Result<Self, Wrong> {
         let Some(overlay) = self.overlays.get(name) else {
             let names: Vec<&str> = self.overlays.keys().map(String::as_str).collect();
@@ -352,7 +375,8 @@ impl Scenario {
         (shown_per_replica * f64::from(self.replicas())).round() as u64
     }
 
-    /// All figures to stand beside, those of tables first.
+    /// Returns all published results to compare with: first those from `published_from`, then those
+    /// from `published`.
     pub fn all_published(&self) -> Result<Vec<Published>, String> {
         let mut all = Vec::new();
         for reference in &self.published_from {

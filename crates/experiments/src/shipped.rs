@@ -1,4 +1,4 @@
-//! The scenarios that the program carries within it.
+//! The built-in scenarios, which are embedded in the `dayfly` binary.
 
 use std::fs;
 use std::path::Path;
@@ -31,7 +31,7 @@ pub const SHIPPED: &[(&str, &str)] = &[
     ("retwis-1.5", include_str!("../scenarios/retwis-1.5.toml")),
 ];
 
-/// The text of a scenario: a shipped one by its name, or a file.
+/// Returns the text of the built-in scenario `name`, or otherwise of the file at that path.
 pub fn text_of(name: &str) -> Result<String, Wrong> {
     if let Some((_, text)) = SHIPPED.iter().find(|(shipped, _)| *shipped == name) {
         return Ok((*text).to_owned());
@@ -55,7 +55,7 @@ mod tests {
         assert!(SHIPPED.is_sorted());
         for (name, _) in SHIPPED.iter().filter(|(name, _)| *name != "month") {
             let scenario = scenario(name).unwrap_or_else(|error| panic!("{error}"));
-            assert!(!scenario.clients.is_empty(), "{name}: nobody asks for anything");
+            assert!(!scenario.clients.is_empty(), "{name}: the scenario has no clients");
             let twice = scenario.clone().with_replicas(2 * scenario.replicas());
             assert_eq!(twice.replicas(), 2 * scenario.replicas(), "{name}");
         }

@@ -1,4 +1,5 @@
-//! `dayfly experiment tables`: the runs that a list names, and the tables of a document that show what came of them.
+//! `dayfly experiment tables`, which performs a list of runs and writes their results into the
+//! tables of a Markdown document.
 
 mod arithmetic;
 mod document;
@@ -23,10 +24,11 @@ use super::published;
 use super::report::Report;
 use indicatif::HumanCount;
 
-/// The table that every document has: of all runs, what they took and what they were made with.
+/// Name of the table that every document must have, which lists each run's resource use and
+/// component.
 const OF_RUNS: &str = "runs";
 const NOTHING: &str = "–";
-/// The headings of what [`taken`] gives.
+/// Column headings for the cells that [`taken`] returns.
 const TAKEN: [&str; 2] = ["processor time", "memory"];
 
 #[derive(Debug, Args)]
@@ -39,7 +41,8 @@ pub struct TablesArgs {
     #[arg(long, value_name = "FILE")]
     document: PathBuf,
 
-    /// Directory of cached reports; a run is skipped if it has a report for the same component and scenario
+    /// Directory of cached reports; a run is skipped if it has a report for the same component and
+    /// scenario
     #[arg(long, value_name = "DIRECTORY")]
     reports: PathBuf,
 
@@ -64,7 +67,8 @@ pub struct TablesArgs {
     note: Option<String>,
 }
 
-/// Runs what is wanted and has no report yet, one after the other, and writes the document after each.
+/// Performs the selected runs that have no cached report, one at a time, and updates the document
+/// after each.
 pub fn tables(args: &TablesArgs, component: &'static [u8]) -> anyhow::Result<ExitCode> {
     let list = List::read(&args.list)?;
     let shelf = Shelf::new(&args.reports, component)?;
@@ -73,7 +77,7 @@ pub fn tables(args: &TablesArgs, component: &'static [u8]) -> anyhow::Result<Exi
     let stop = Arc::new(AtomicBool::new(false));
     ctrlc::set_handler({
         let stop = Arc::clone(&stop);
-        // The run that is under way hears of it by itself, and ends.
+        // The child process also receives Ctrl-C and stops by itself.
         move || stop.store(true, Ordering::Relaxed)
     })
     .context("cannot install the Ctrl-C handler")?;
@@ -110,7 +114,7 @@ fn write(args: &TablesArgs, list: &List, shelf: &Shelf) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The reports that there are, by the line of their run.
+/// The available reports, keyed by the command line of their run.
 type Reports<'a> = BTreeMap<&'a str, Report>;
 
 fn section(table: &Table, reports: &Reports) -> anyhow::Result<Section> {
@@ -124,7 +128,7 @@ fn section(table: &Table, reports: &Reports) -> anyhow::Result<Section> {
     Ok(Section { name: table.name.clone(), head, rows })
 }
 
-/// Ours beside what was published: a row for each run and each that it stands beside.
+/// Builds a comparison with published results, with one row per run and published configuration.
 fn beside(table: &Table, reports: &Reports) -> anyhow::Result<(Vec<String>, Vec<Row>)> {
     let mut head = vec!["`dayfly experiment run` …".to_owned(), "published".to_owned()];
     for figure in &table.figures {
@@ -175,7 +179,8 @@ fn of_one(table: &Table, run: &Run, report: Option<&Report>) -> (Vec<String>, Ve
     (vec!["figure".to_owned(), "value".to_owned()], rows)
 }
 
-/// A row a run, a column a figure; below, if the list says so, what arithmetic makes of two of them.
+/// Builds a table with one row per run and one column per metric. If `towards` is set, two
+/// extrapolation rows follow.
 fn of_several(table: &Table, reports: &Reports) -> (Vec<String>, Vec<Row>) {
     let mut head = vec!["`dayfly experiment run` …".to_owned()];
     head.extend(table.figures.iter().map(|figure| title(figure)));
@@ -239,8 +244,8 @@ fn section_of_runs(list: &List, reports: &Reports) -> Section {
     }
 }
 
-/// Where a report tells its processor time, which depends little on what else the machine does, and how much memory the
-/// program had at most.
+/// Report path of the run's CPU time, which depends less on other load on the machine than
+/// wall-clock time does.
 const PROCESSOR_TIME: &str = "wall.processor_seconds";
 const MEMORY: &str = "wall.memory_peak_bytes";
 
@@ -248,7 +253,7 @@ fn taken(report: Option<&Report>) -> [Cell; 2] {
     [PROCESSOR_TIME, MEMORY].map(|figure| Cell::Ours(report.map(|report| figure_of(report, figure))))
 }
 
-/// A figure's value by its name, or by a path into the report, such as `platform.killed`.
+/// Looks up a value by metric name or by a path into the report, such as `platform.killed`.
 fn value_of(report: &Report, figure: &str) -> Option<f64> {
     if let Some(value) = report.figures.get(figure) {
         return Some(*value);
@@ -267,7 +272,8 @@ fn told(figure: &str, value: f64) -> String {
     unit.told(value)
 }
 
-/// A figure's name as a heading. Units stand beside the values.
+/// Converts a metric name to a heading. Time and percent suffixes are removed because the values
+/// show their unit.
 fn title(figure: &str) -> String {
     let words = figure.replace(['_', '.'], " ");
     words.trim_end_matches(" ms").replace(" percent", "")
@@ -277,7 +283,7 @@ fn code(text: &str) -> String {
     format!("`{text}`")
 }
 
-/// How many times ours theirs is.
+/// Formats `theirs / ours`, or a dash if the ratio is undefined.
 fn ratio(theirs: Option<f64>, ours: Option<f64>) -> String {
     match theirs.zip(ours).map(|(theirs, ours)| theirs / ours) {
         Some(ratio) if ratio >= 100.0 && ratio.is_finite() => HumanCount(ratio.round() as u64).to_string(),

@@ -1,8 +1,8 @@
-//! The trace of a run as one number: equal runs have equal ones. It finds differences; it is no proof against forgery.
+//! A non-cryptographic hash of all events in a run, used to check that runs are deterministic.
 
 use std::fmt;
 
-/// FNV-1a's offset and prime, for 64 bits.
+/// The offset basis of 64-bit FNV-1a.
 const OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const PRIME: u64 = 0x0000_0100_0000_01b3;
 
@@ -17,7 +17,7 @@ impl Default for Trace {
 
 impl Trace {
     pub fn number(&mut self, number: u64) {
-        // Rotated, so that the order counts; multiplied, so that each bit reaches all.
+        // The rotation makes the hash depend on input order, and the multiplication mixes the bits.
         self.0 = (self.0.rotate_left(23) ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.0 ^= self.0 >> 29;
     }
@@ -37,7 +37,8 @@ pub fn digest(bytes: &[u8]) -> u64 {
     bytes.iter().fold(OFFSET, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(PRIME))
 }
 
-/// A seed for one purpose, of the run's seed: chance that is drawn for one thing does not shift that of another.
+/// Derives a separate seed for each purpose from the run's seed, so that random draws for one
+/// purpose do not affect the others.
 pub fn seed_for(seed: u64, purpose: &str, index: u64) -> u64 {
     let mut trace = Trace::default();
     [seed, digest(purpose.as_bytes()), index].into_iter().for_each(|number| trace.number(number));

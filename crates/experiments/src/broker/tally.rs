@@ -1,4 +1,4 @@
-//! What a broker counts.
+//! Traffic and message counters of the simulated broker.
 
 use std::iter::Sum;
 
@@ -9,9 +9,9 @@ use crate::message::{Body, Message, NodeId};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Flow {
     pub messages: u64,
-    /// Of their bodies.
+    /// Total size of the message bodies.
     pub bytes: u64,
-    /// 0, if they are not counted.
+    /// Number of entries in the messages, or 0 if the scenario does not count elements.
     pub elements: u64,
 }
 
@@ -28,7 +28,8 @@ impl Flow {
         self.elements -= body.elements;
     }
 
-    /// What came since. What was taken back since of what was counted earlier makes it no less than nothing.
+    /// Returns the traffic since the `earlier` reading. Saturates at zero, because a disconnect can
+    /// undo deliveries that were already counted.
     pub fn since(self, earlier: Self) -> Self {
         Self {
             messages: self.messages.saturating_sub(earlier.messages),
@@ -48,41 +49,44 @@ impl<'a> Sum<&'a Flow> for Flow {
     }
 }
 
-/// What became of messages. A *copy* is a message in one queue; each copy that came into being was acknowledged,
-/// dropped, lost, or vanished with its inbox, has expired, or is still there ([`Tally::accounts_for`]).
+/// Counts the broker's messages by outcome. A *copy* is one message in one queue. Every copy is
+/// acknowledged, dropped, lost, deleted with its inbox, expired or still queued, which
+/// [`Tally::accounts_for`] checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Tally {
-    /// Frames that came in, by [`crate::message::Way`].
+    /// Frames received from replicas, indexed by [`crate::message::Way`].
     pub published: [Flow; 5],
-    /// Messages that went out to replicas, those that went out again included, likewise.
+    /// Messages sent to replicas, including redeliveries, indexed by route kind.
     pub delivered: [Flow; 5],
-    /// Of these, those that went to who had sent them.
+    /// The part of `delivered` that replicas received back from their own publishes.
     pub delivered_own: Flow,
     pub confirmed: u64,
-    /// Frames whose inbox there was not, or that nobody was there to take.
+    /// Frames that could not be routed because the inbox did not exist or the queue had no
+    /// consumer.
     pub unroutable: u64,
-    /// Frames that were refused, or said to be.
+    /// Publishes that were reported as failed, whether or not the frame was delivered.
     pub failed: u64,
-    /// Frames that were under way when their link broke.
+    /// Frames that were in flight when the publisher's connection closed.
     pub lost_on_links: u64,
-    /// Copies that came into being, the lost ones included.
+    /// Total number of message copies (one per destination queue), including lost copies.
     pub copies: u64,
     pub acknowledged: u64,
-    /// Copies too many.
+    /// Extra message copies created by simulated duplication.
     pub duplicated: u64,
     pub lost: u64,
-    /// Copies that outlived their time in a queue.
+    /// Message copies whose TTL expired in a queue.
     pub expired: u64,
-    /// Copies that full inboxes dropped.
+    /// Message copies dropped because an inbox was full.
     pub dropped: u64,
-    /// Copies in inboxes that expired.
+    /// Message copies deleted together with an expired inbox.
     pub vanished: u64,
     pub expired_inboxes: u64,
     pub log_read_bytes: u64,
 }
 
 impl Tally {
-    /// A message that was counted as delivered to that replica has not left: its link broke before.
+    /// Removes `message` from the delivery counters because the connection to `to` closed before
+    /// the message was transmitted.
     pub fn take_back(&mut self, message: &Message, to: NodeId) {
         self.delivered[message.way as usize].take_back(&message.body);
         if message.from == to {
@@ -112,7 +116,8 @@ impl Tally {
         }
     }
 
-    /// Whether all copies are accounted for, if so many wait in queues or with consumers.
+    /// Returns whether the outcome counters and the `waiting` copies (queued or unacknowledged) add
+    /// up to the number of copies created.
     pub fn accounts_for(&self, waiting: u64) -> bool {
         self.copies == self.acknowledged + self.lost + self.expired + self.dropped + self.vanished + waiting
     }

@@ -1,4 +1,4 @@
-//! The broker's model, event by event.
+//! Unit tests of the simulated broker's routing, timing and fault injection.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ const A: NodeId = NodeId(0);
 const B: NodeId = NodeId(1);
 const C: NodeId = NodeId(2);
 
-/// A broker with three replicas that are attached, and such a part `[broker]`. No message takes it any time.
+/// Creates a broker with three connected replicas and no processing delay. `settings` is appended
+/// to the scenario's `[broker]` table.
 fn broker(part: &str) -> Broker {
     let text = format!(
         "title = 'x'\nseconds = 1\nplaces = [{{ region = 'eu', replicas = 3 }}]\nreplica.retention_s = 10\n\
@@ -22,7 +23,7 @@ fn broker(part: &str) -> Broker {
          network = {{ same_zone_ms = 1, jitter = 0, replica_mbit = 8, broker_mbit = 1000000 }}\n\
          [broker]\nmessage_us = 0\nconnect_ms = 0\n{part}"
     );
-    let scenario = Scenario::read(&text).expect("it is well");
+    let scenario = Scenario::read(&text).expect("the scenario is valid");
     let mut broker = Broker::new(&scenario, Distances::of(&scenario), 7);
     for (name, id) in [("a", A), ("b", B), ("c", C)] {
         broker.expect(name, 0);
@@ -41,7 +42,8 @@ fn publish(broker: &mut Broker, from: NodeId, route: Route, bytes: usize, ttl_ms
     broker.publish(from, 1, frame, Moment(at_ms * 1_000));
 }
 
-/// Who was delivered something, out of which queue, when; and the verdicts.
+/// Drains the broker's output. Returns the deliveries (recipient, queue and arrival time) and the
+/// publish outcomes.
 fn told(broker: &mut Broker) -> (Vec<(NodeId, Source, Moment)>, Vec<Verdict>) {
     let mut deliveries = Vec::new();
     let mut verdicts = Vec::new();
@@ -56,7 +58,7 @@ fn told(broker: &mut Broker) -> (Vec<(NodeId, Source, Moment)>, Vec<Verdict>) {
     (deliveries, verdicts)
 }
 
-/// Each copy is accounted for.
+/// Asserts that the broker's counters account for every message copy.
 #[track_caller]
 fn accounted(broker: &Broker) {
     let (queued, held) = broker.waiting();
@@ -66,17 +68,17 @@ fn accounted(broker: &Broker) {
 #[test]
 fn everyone_gets_a_copy_after_line_and_latency() {
     let mut broker = broker("");
-    // 936 bytes and the overhead take a millisecond at 8 megabits a second.
+    // 936 bytes plus 64 bytes of overhead take 1 ms at 8 Mbit/s.
     publish(&mut broker, A, Route::Everyone, 936, None, 10);
     publish(&mut broker, A, Route::Everyone, 936, None, 10);
     let (deliveries, verdicts) = told(&mut broker);
     assert_eq!(verdicts, [Verdict::Confirmed; 2]);
     let to_b: Vec<u64> = deliveries.iter().filter(|(to, ..)| *to == B).map(|(.., at)| at.0 / 100).collect();
-    assert_eq!(to_b, [120, 130], "the second waits for its turn on the line");
+    assert_eq!(to_b, [120, 130], "the second message waits for bandwidth");
     let tally = broker.tally();
     assert_eq!((tally.copies, tally.delivered[Way::Everyone as usize].messages), (6, 6));
     assert_eq!((tally.delivered_own.messages, tally.delivered_own.elements), (2, 4));
-    // Of the six, each of the two that were given to the three in their order.
+    // Delivery tags 1 to 6 go to A, B and C in turn, so B holds tags 2 and 5.
     broker.acknowledge(B, &[2, 5], Moment(20_000));
     assert_eq!((broker.tally().acknowledged, broker.waiting()), (2, (0, 4)));
     accounted(&broker);
@@ -91,7 +93,7 @@ fn what_is_not_acknowledged_comes_again_over_the_next_link() {
     broker.acknowledge(B, &[1], Moment(5_000));
     broker.detach(B, Moment(6_000));
     publish(&mut broker, C, Route::One("b".to_owned()), 100, None, 7);
-    assert_eq!(told(&mut broker).0, [], "nobody is there");
+    assert_eq!(told(&mut broker).0, [], "B is disconnected");
     broker.attach(B, 2, Moment(8_000));
     let backlog = std::mem::take(&mut broker.outgoing);
     assert!(matches!(backlog[0].2, Input::Attached { link: 2, backlog: 2 }), "{backlog:?}");
@@ -144,7 +146,11 @@ fn anyone_goes_to_those_that_serve_in_turn_and_to_the_next_if_they_go() {
     publish(&mut broker, A, Route::Anyone, 400, None, 3);
     publish(&mut broker, A, Route::Anyone, 400, None, 3);
     publish(&mut broker, A, Route::Anyone, 400, None, 3);
-    assert_eq!(told(&mut broker), (vec![], vec![Confirmed, Confirmed, Failed]), "both hold one");
+    assert_eq!(
+        told(&mut broker),
+        (vec![], vec![Confirmed, Confirmed, Failed]),
+        "both consumers are at their prefetch limit"
+    );
     broker.detach(C, Moment(4_000));
     broker.acknowledge(B, &[1], Moment(5_000));
     assert_eq!(told(&mut broker).0.len(), 1);
@@ -213,7 +219,7 @@ fn accidents_happen_as_often_as_they_are_to_and_all_copies_are_accounted_for() {
     };
     let published = tally.published[Way::Everyone as usize].messages as f64;
     near(tally.failed, published, 0.1);
-    // Of what fails half arrives.
+    // Half of the 10 % of publishes that fail are still delivered, so 95 % arrive.
     let wanted = (tally.copies - tally.duplicated) as f64;
     near(wanted as u64, published * 3.0, 0.95);
     near(tally.lost, wanted, 0.2);
@@ -234,7 +240,7 @@ fn what_comes_over_a_broken_link_is_lost() {
 #[test]
 fn what_had_not_left_when_a_link_broke_was_not_delivered() {
     let mut broker = broker("");
-    // Each takes a millisecond on the line of the replica.
+    // Each message takes 1 ms to transmit at the replica's bandwidth.
     (0..10).for_each(|_| publish(&mut broker, A, Route::One("b".to_owned()), 936, None, 1));
     assert_eq!(broker.tally().delivered[Way::One as usize].messages, 10);
     broker.detach(B, Moment(4_500));
@@ -242,7 +248,7 @@ fn what_had_not_left_when_a_link_broke_was_not_delivered() {
     told(&mut broker);
     broker.attach(B, 2, Moment(5_000));
     let deliveries = told(&mut broker).0;
-    assert_eq!(deliveries.first().map(|(.., at)| at.0 / 1_000), Some(7), "the line is free again");
+    assert_eq!(deliveries.first().map(|(.., at)| at.0 / 1_000), Some(7), "the disconnect freed the bandwidth");
     assert_eq!((deliveries.len(), broker.tally().delivered[Way::One as usize].messages), (10, 13));
     accounted(&broker);
 }

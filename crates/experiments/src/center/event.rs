@@ -1,4 +1,5 @@
-//! What each event does.
+//! Handlers for the coordinator's events: host actions, client requests, outages and measurement
+//! intervals.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use crate::moment::Moment;
 use crate::platform::KEEPER_ROUND;
 use crate::scenario::OutageKind;
 
-/// After an outage replicas come back within this time, in microseconds.
+/// Maximum random delay, in microseconds, added to each reconnection attempt during an outage.
 const RECONNECT_SPREAD_US: u64 = 1_000_000;
 const REASONS_MAX: usize = 8;
 
@@ -49,7 +50,7 @@ impl Center {
         match deed {
             Deed::Attach { link } => {
                 if self.is_cut(from) {
-                    // It tries again and again; one of the attempts comes after the end.
+                    // The region is offline, so retry the connection until the outage ends.
                     let pause = Moment(100_000 + self.chance.below(RECONNECT_SPREAD_US));
                     self.plan(now + pause, ModelEvent::Done(from, at, Deed::Attach { link }));
                 } else if self.ways[from.index()].is_alive {
@@ -146,7 +147,7 @@ impl Center {
     fn answered(&mut self, from: NodeId, answer: Answer, now: Moment) {
         self.platform.answered(from, answer.id);
         self.trace.number(now.0 ^ u64::from(answer.status) << 48);
-        // The keeper's invocations are nobody's.
+        // The keeper's invocations have no client and therefore no pending entry.
         let Some(Pending { client, asked, then }) = self.pending.remove(&answer.id) else { return };
         if asked >= self.begin {
             let requests = &mut self.books.requests[self.clients.group(client)];
@@ -161,7 +162,7 @@ impl Center {
             let alive = |index: &usize| self.ways[*index].is_alive && *index != from.index();
             let others: Vec<NodeId> = (0..self.ways.len()).filter(alive).map(|index| NodeId(index as u32)).collect();
             let write = self.books.sight.follow(answer.applied, others.iter().copied());
-            // As early as any frame could be there.
+            // Start watching at the earliest time at which a frame could arrive.
             let at = now + self.distances.least();
             for id in others {
                 self.round.reach.push((at, id, Input::Watch { write, token: Arc::clone(&token) }));

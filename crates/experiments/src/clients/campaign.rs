@@ -1,4 +1,5 @@
-//! The advertisement counter as a program on the replicated data: the requests that set it up.
+//! Requests that set up the advertisement counter workload with views, triggers and bounded
+//! counters.
 
 use dayfly_engine::contract::Request;
 use serde_json::{Value, json};
@@ -6,16 +7,18 @@ use serde_json::{Value, json};
 use super::batch;
 use crate::node::get;
 
-/// The view of the advertisements to show.
+/// Path of the view that lists the advertisements that may still be shown.
 pub const VIEW_PATH: &str = "/v1/views/to-show";
 const STOCK_PREFIX: &str = "left-";
 
-/// The bounded counter of an advertisement's remaining showings.
+/// Returns the key of the bounded counter that holds an advertisement's remaining impressions.
 pub fn stock_name(advertisement: u32) -> String {
     format!("{STOCK_PREFIX}{advertisement}")
 }
 
-/// Contracts, their join with the advertisements, and a trigger for each that withdraws it after so many showings.
+/// Returns the requests that add one contract per advertisement, define a view joining
+/// advertisements with contracts, and define triggers that remove each advertisement after `bound`
+/// impressions.
 pub fn contracts(advertisements: u32, bound: u64) -> Vec<Request> {
     let names = || (0..advertisements).map(|number| number.to_string());
     let contracts: Value = names().map(|name| json!({ "advertisement": name, "showings": bound })).collect();
@@ -36,7 +39,8 @@ pub fn contracts(advertisements: u32, bound: u64) -> Vec<Request> {
     [added, define(VIEW_PATH, &view)].into_iter().chain(names().map(trigger)).collect()
 }
 
-/// Bounded counters of so many showings each, and the view of their names while they are above zero.
+/// Returns the requests that set each advertisement's bounded counter to `bound` and define a view
+/// of the counters that are above zero.
 pub fn stocks(advertisements: u32, bound: u64) -> Vec<Request> {
     let fill = |number| json!({ "type": "bcounter", "key": stock_name(number), "increment": bound });
     let view = json!({

@@ -1,4 +1,5 @@
-//! What clients do: their requests, and what they make of the answers.
+//! Builds the requests of each client workload, including follow-up requests that depend on a
+//! response.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use super::{Client, Clients, Then, VIEW_PATH, Wanted, batch, campaign};
 use crate::moment::Moment;
 use crate::scenario::{Ask, Campaign, Does, Offer, Retwis};
 
-/// So many timelines at most are written by one request: all of a batch has to fit one frame.
+/// Maximum number of timelines written by one request. A batch must fit into one frame.
 const TIMELINES_MAX: usize = 400;
 
 impl Clients {
@@ -54,7 +55,8 @@ impl Clients {
         wanted
     }
 
-    /// What a client asks for next, once it has an answer with such a body. What was not found is empty.
+    /// Returns the requests that a client sends after receiving a response with `body`. A failed
+    /// read is treated as an empty set or a zero counter.
     pub fn follow_up(&mut self, client: usize, then: Then, succeeded: bool, body: &[u8], now: Moment) -> Vec<Wanted> {
         let index = client;
         let group = self.clients[index].group;
@@ -106,13 +108,12 @@ fn pick<'a>(texts: &'a [String], chance: &mut Chance) -> Option<&'a String> {
     (!texts.is_empty()).then(|| &texts[chance.below(texts.len() as u64) as usize])
 }
 
-// Requests.
-
 fn read(kind: &str, key: &str) -> Request {
     crate::node::get(&format!("/v1/data/{kind}/{}", encoded(key)))
 }
 
-/// A write whose answer need not tell the new value: to sum a counter of a thousand writers takes its time.
+/// Builds a write request with `Prefer: return=minimal`. Returning the new value would be slow for
+/// a counter with a thousand writers.
 fn write(kind: &str, key: &str, operation: &Value) -> Request {
     Request {
         method: "POST".to_owned(),
@@ -127,8 +128,6 @@ fn encoded(key: &str) -> String {
     utf8_percent_encode(key, RESERVED).to_string()
 }
 
-// Answers.
-
 #[derive(Deserialize)]
 struct OfTexts {
     value: Vec<String>,
@@ -139,7 +138,8 @@ struct OfNumber {
     value: u64,
 }
 
-/// The texts in a set or a view. An answer of another form has none: the component answers as its API says.
+/// Returns the strings in a response for a set or view, or an empty list if the body has another
+/// format.
 pub fn texts(body: &[u8]) -> Vec<String> {
     serde_json::from_slice(body).map_or_else(|_| Vec::new(), |OfTexts { value }| value)
 }
@@ -148,8 +148,6 @@ pub fn number(body: &[u8]) -> u64 {
     serde_json::from_slice(body).map_or(0, |OfNumber { value }| value)
 }
 
-// Deeds.
-
 fn plain(asks: &[Ask], client: &mut Client) -> Request {
     let whole: f64 = asks.iter().map(|ask| ask.weight).sum();
     let mut at = client.chance.next_f64() * whole;
@@ -157,7 +155,7 @@ fn plain(asks: &[Ask], client: &mut Client) -> Request {
         at -= ask.weight;
         at < 0.0
     });
-    let ask = chosen.or(asks.last()).expect("a scenario is checked to have at least one");
+    let ask = chosen.or(asks.last()).expect("a validated scenario has at least one request template");
     let mut filling = Filling { client: client.number, deed: client.deeds, chance: &mut client.chance };
     let key = filling.text(&ask.key);
     match &ask.operation {
@@ -169,7 +167,8 @@ fn plain(asks: &[Ask], client: &mut Client) -> Request {
     }
 }
 
-/// None, if the client has no keys.
+/// Builds a write to a random `percent` of the map keys that this client owns. Returns `None` if it
+/// owns no keys.
 fn change_map(client: &mut Client, clients: u64, keys: u32, percent: f64) -> Option<Request> {
     let mut own: Vec<u64> = (client.number..u64::from(keys)).step_by(clients as usize).collect();
     let count = ((own.len() as f64 * percent / 100.0).round() as usize).clamp(own.len().min(1), own.len());
@@ -196,12 +195,12 @@ fn retwis_deed(retwis: &Retwis, zipf: &Zipf, deed: u64, chance: &mut Chance) -> 
     }
 }
 
-/// An id of its length, that no other post has.
+/// Returns a unique post id, padded to `retwis.id_bytes` bytes.
 fn post_id(retwis: &Retwis, client: u64, deed: u64) -> String {
     format!("{client:08x}{deed:012x}{}", "-".repeat(retwis.id_bytes.saturating_sub(20) as usize))
 }
 
-/// The post goes to the wall of its author, and its id to the timelines of the followers.
+/// Builds the batches that add a post to its author's wall and its id to each follower's timeline.
 fn post(retwis: &Retwis, user: u32, id: &str, followers: &[String], now: Moment) -> Vec<Request> {
     let text = "x".repeat(retwis.post_bytes as usize);
     let on_wall = json!({ (id): { "type": "lwwregister", "set": text } });
@@ -220,7 +219,8 @@ fn post(retwis: &Retwis, user: u32, id: &str, followers: &[String], now: Moment)
     requests
 }
 
-/// None, if all is written.
+/// Builds the client's next batch of register writes. Returns `None` once all `entries` have been
+/// written.
 fn fill(client: &mut Client, entries: u32, bytes: u32, batch_size: u32) -> Option<Request> {
     let from = client.deeds * u64::from(batch_size);
     let to = (from + u64::from(batch_size)).min(entries.into());

@@ -1,17 +1,17 @@
-//! Texts of requests with holes: `{client}`, `{n}` and `{below:N}`.
+//! Expands the placeholders `{client}`, `{n}` and `{below:N}` in request templates.
 
 use dayfly_engine::Chance;
 use serde_json::{Map, Value};
 
 pub struct Filling<'a> {
-    /// The client's number among its kind.
+    /// The client's index within its group.
     pub client: u64,
     pub deed: u64,
     pub chance: &'a mut Chance,
 }
 
 impl Filling<'_> {
-    /// Fills the holes of a text. What is in braces and no hole stays as it is.
+    /// Replaces the placeholders in `template`. Other text in braces is left unchanged.
     pub fn text(&mut self, template: &str) -> String {
         let mut filled = String::with_capacity(template.len());
         let mut rest = template;

@@ -1,4 +1,4 @@
-//! Clients by themselves: when they ask, what, and what they make of answers.
+//! Unit tests of the simulated clients: their timing, requests and handling of responses.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use crate::moment::Moment;
 use crate::platform::Target;
 use crate::scenario::Scenario;
 
-/// Clients of such a kind, at replicas in two regions.
+/// Creates the client group described by `spec`, for three replicas in two regions.
 fn clients(spec: &str) -> Clients {
     let text = format!(
         "title = 'x'\nseconds = 100\nwarmup_s = 10\n\
@@ -18,7 +18,7 @@ fn clients(spec: &str) -> Clients {
     Clients::new(&scenario, &[0, 0, 1], 1)
 }
 
-/// What a client's next deed asks for: method, path, body.
+/// Returns the method, path and body of a client's next request.
 fn asked(clients: &mut Clients, client: usize) -> (String, String, serde_json::Value) {
     let mut wanted = clients.deed(client);
     let request = wanted.remove(0).request;
@@ -77,7 +77,7 @@ fn a_viewer_shows_what_is_left_and_a_watch_takes_down_what_was_shown_enough() {
     assert_eq!(shown[0].request.body, br#"{"increment":1}"#);
     assert!(viewers.follow_up(0, Then::Show, false, b"", now).is_empty(), "none is left");
 
-    // Three replicas, two and a half times each.
+    // The limit is 3 replicas times 2.5 impressions, rounded to 8.
     let mut watch = clients("every_ms = 10\ndoes.take-down = { advertisements = 2, shown_per_replica = 2.5 }");
     assert_eq!(watch.advertised(), Some((2, 8)));
     let looks = watch.follow_up(0, Then::LookAt, true, br#"{"value":["0","1"]}"#, now);
@@ -92,7 +92,7 @@ fn a_viewer_shows_what_is_left_and_a_watch_takes_down_what_was_shown_enough() {
 fn a_map_is_changed_only_where_the_client_owns_it() {
     let mut clients = clients("every_ms = 10\ndoes.change-map = { keys = 10, percent = 50 }");
     let (_, _, body) = asked(&mut clients, 1);
-    // Of ten keys the second of three clients has 1, 4 and 7; half of them are two.
+    // The second of three clients owns keys 1, 4 and 7. Half of three keys rounds to two.
     let fields = body["update"].as_object().expect("an object");
     assert_eq!(fields.len(), 2);
     assert!(fields.keys().all(|key| ["k1", "k4", "k7"].contains(&key.as_str())), "{fields:?}");

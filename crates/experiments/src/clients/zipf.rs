@@ -1,15 +1,16 @@
-//! Zipf's distribution: of many, the first are chosen most.
+//! A Zipf distribution, used to choose users in the Retwis workload.
 
 use dayfly_engine::Chance;
 
-/// Draws numbers below a bound, the number k with a weight of 1 / (k + 1)^s.
+/// Draws integers below a bound, choosing `k` with weight `1 / (k + 1)^s` for an exponent `s`.
 #[derive(Clone, Debug)]
 pub struct Zipf {
     sums: Vec<f64>,
 }
 
 impl Zipf {
-    /// Numbers below `count`, which must not be 0; the exponent 0 makes all alike.
+    /// Creates a distribution over `0..count`. `count` must not be 0. An exponent of 0 makes the
+    /// distribution uniform.
     pub fn new(count: u32, exponent: f64) -> Self {
         let mut sum = 0.0;
         let weights = (1..=count).map(|rank| {
@@ -36,7 +37,7 @@ mod tests {
         let mut chance = Chance::new(3);
         let mut counts = [0u32; 4];
         (0..25_000).for_each(|_| counts[zipf.draw(&mut chance) as usize] += 1);
-        // Weights 12, 6, 4, 3 of 25.
+        // The weights 1, 1/2, 1/3 and 1/4 correspond to probabilities of 12, 6, 4 and 3 in 25.
         for (count, expected) in counts.into_iter().zip([12_000.0, 6_000.0, 4_000.0, 3_000.0]) {
             assert!((f64::from(count) / expected - 1.0).abs() < 0.06, "{counts:?}");
         }

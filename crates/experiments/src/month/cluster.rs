@@ -1,4 +1,5 @@
-//! Instances around the broker model. A message takes a millisecond at most, and none is lost.
+//! The cluster of the `month` experiment: component instances connected by an in-memory broker.
+//! Messages take at most 1 ms and are never lost.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -12,10 +13,11 @@ use serde_json::Value;
 
 use crate::moment::Moment;
 
-/// The smallest log that replicas accept. They read all of it before each snapshot.
+/// The smallest broker log size that replicas accept. A small log is faster, because replicas read
+/// all of it before each snapshot.
 const LOG_BYTES: usize = 16 << 20;
 
-/// A place in the cluster, which one replica after another takes.
+/// Index of a cluster slot, which successive replicas occupy.
 pub type Seat = u32;
 
 pub struct Cluster {
@@ -24,7 +26,7 @@ pub struct Cluster {
     chance: Chance,
     broker: Broker<Rc<str>, Rc<[u8]>>,
     replicas: BTreeMap<Seat, Hosted>,
-    /// The bytes of all snapshots so far.
+    /// Total size of all snapshots published so far.
     pub snapshot_bytes: usize,
 }
 
@@ -58,13 +60,13 @@ impl Cluster {
         &mut self.hosted(seat).instance
     }
 
-    /// Starts an empty replica in a free seat, without waking it.
+    /// Starts an empty replica in a free slot, without waking it.
     pub fn start(&mut self, seat: Seat, folds: bool) -> anyhow::Result<()> {
         let mut instance = self.runtime.instantiate(VirtualWorld::new(self.clock.clone(), self.chance.next_u64()))?;
         if !folds {
             instance.hold_folding()?;
         }
-        // Without folding the store may outgrow its default bound.
+        // Without folding, the store may outgrow its default size limit.
         let config = Config { store_bytes: 1 << 30, log_bytes: LOG_BYTES as u64, ..usual_config("month") };
         let started = instance.start(&config)?;
         let name = Rc::from(started.name);
@@ -73,7 +75,8 @@ impl Cluster {
         self.perform(seat, started.effects)
     }
 
-    /// Frees a seat. The inbox of a killed replica stays for the retention.
+    /// Stops the replica in a slot, either gracefully or by killing it. A killed replica's inbox
+    /// remains until the retention expires.
     pub fn end(&mut self, seat: Seat, is_orderly: bool) -> anyhow::Result<()> {
         let name = Rc::clone(&self.hosted(seat).name);
         if is_orderly {
@@ -90,7 +93,8 @@ impl Cluster {
         Ok(serde_json::from_slice(&self.request(seat, "GET", target, "")?.body)?)
     }
 
-    /// Makes a request that must succeed. What it wrote is confirmed on return.
+    /// Sends a request and fails unless it succeeds. Any write is confirmed by the broker before
+    /// this returns.
     pub fn request(&mut self, seat: Seat, method: &str, target: &str, body: &str) -> anyhow::Result<Response> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let [method, path, query] = [method, path, query].map(str::to_owned);
@@ -106,7 +110,7 @@ impl Cluster {
         Ok(response)
     }
 
-    /// Delivers messages and fires timers up to this time.
+    /// Delivers messages and fires timers until `end_ms`.
     pub fn run_until(&mut self, end_ms: u64) -> anyhow::Result<()> {
         let seats: Vec<Seat> = self.replicas.keys().copied().collect();
         while self.now_ms() < end_ms {
@@ -176,7 +180,7 @@ impl Cluster {
     }
 
     fn hosted(&mut self, seat: Seat) -> &mut Hosted {
-        self.replicas.get_mut(&seat).expect("a seat is taken before it is used")
+        self.replicas.get_mut(&seat).expect("the slot has a replica")
     }
 
     fn now(&self) -> Duration {

@@ -1,4 +1,5 @@
-//! The lives of the replicas, and what is measured between them.
+//! The main loop of the `month` experiment, which replaces replicas in rounds and samples the
+//! metrics between rounds.
 
 use std::time::{Duration, Instant};
 
@@ -10,19 +11,19 @@ use super::storage::Storage;
 use super::workload::{POPULAR_PATH, Workload};
 use super::{FIGURES, Month};
 
-/// In a round of this length each replica is replaced once.
+/// Lifetime of a replica. Every replica is replaced once per round of this length.
 const LIFE_MS: u64 = 600_000;
 const ROUNDS_AN_HOUR: u64 = 3_600_000 / LIFE_MS;
-/// Enough for a newcomer to become complete, or for a snapshot to be written.
+/// Long enough for a new replica to bootstrap or for a snapshot to be written.
 const PAUSE_MS: u64 = 5_000;
-/// Its replicas start from the stored state, and store theirs.
+/// The slot whose replicas load and save checkpoints.
 const STORING: Seat = 0;
-/// Its replicas are measured. They start empty, like all others.
+/// The slot whose replicas are measured. They start empty and bootstrap from peers.
 const MEASURED: Seat = 1;
-/// The time of a read is the least of so many.
+/// Number of reads per sample. The fastest one is reported as the read time.
 const READS: usize = 20;
 
-/// The values of [`FIGURES`], in their order.
+/// One value for each metric in [`FIGURES`], in the same order.
 type Sample = [f64; FIGURES.len()];
 
 pub struct Run<'a> {
@@ -37,7 +38,7 @@ pub struct Run<'a> {
 impl<'a> Run<'a> {
     pub fn new(month: &'a Month, runtime: &Runtime, folds: bool) -> Self {
         let cluster = Cluster::new(runtime.clone(), !month.seed);
-        // A replica writes two batches: after its start and before its end.
+        // Each replica writes two batches, one after it starts and one before it stops.
         let batches_an_hour = 2.0 * f64::from(month.replicas) * ROUNDS_AN_HOUR as f64;
         let workload = Workload::new(month.seed, 1.0 / (batches_an_hour * month.rewrite_hours));
         Self { month, folds, next_birth_ms: cluster.now_ms(), cluster, workload, storage: Storage::new() }
@@ -47,9 +48,11 @@ impl<'a> Run<'a> {
         self.workload.increments()
     }
 
-    /// Runs an hour. Sizes are a sawtooth with folding, so each round is sampled; without it the middle one is enough.
+    /// Simulates one hour and returns its samples. With folding, sizes follow a sawtooth, so every
+    /// round is sampled. Without folding, only the middle round is.
     pub fn hour(&mut self, is_measured: bool) -> anyhow::Result<Vec<Sample>> {
-        // Newcomers take most of the time. Without folding it would be quadratic in the length of the run.
+        // Bootstrapping dominates the run time. Without folding, bootstrapping every replica would
+        // make the run time quadratic in the simulated duration.
         let all_are_new = self.folds && (is_measured || self.month.all_newcomers || self.month.orderly);
         let mut samples = Vec::new();
         for round in 0..ROUNDS_AN_HOUR {
@@ -67,7 +70,8 @@ impl<'a> Run<'a> {
         Ok(samples)
     }
 
-    /// Ends a life and begins the next: as a newcomer, or as a new incarnation and writer with the same state.
+    /// Replaces the replica in a slot, either with a new one that must bootstrap or with a new
+    /// incarnation (and writer) that keeps the state.
     fn replace(&mut self, seat: Seat, by_newcomer: bool) -> anyhow::Result<()> {
         self.cluster.run_until(self.next_birth_ms)?;
         let lease_ms = self.next_birth_ms + LIFE_MS + PAUSE_MS;
@@ -77,7 +81,7 @@ impl<'a> Run<'a> {
             if by_newcomer {
                 self.cluster.end(seat, self.folds && self.month.orderly)?;
             } else {
-                // The farewell is not published, as after a kill.
+                // Discard the leave message, so that peers see this as a crash.
                 self.cluster.instance(seat).leave()?;
             }
         }

@@ -1,4 +1,5 @@
-//! Stored state: Spin's layout over a map in memory, and the names of the files that a folder would have.
+//! Checkpoint storage for the `month` experiment. It keeps Spin's key-value layout in memory, and
+//! tracks which files a data directory would contain.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,9 +13,9 @@ use super::cluster::{Cluster, Seat};
 
 pub struct Storage {
     values: MemoryValues,
-    /// That of the replica that loaded last.
+    /// The checkpoint store of the replica that loaded most recently.
     shelf: Shelf<MemoryValues>,
-    /// The keys of the parts that were saved and are not retired.
+    /// Keys of the checkpoint parts that have been saved and not retired.
     parts: BTreeSet<String>,
 }
 
@@ -24,7 +25,7 @@ impl Storage {
         Self { shelf: values.shelf(0), values, parts: BTreeSet::new() }
     }
 
-    /// Hands what is stored to a replica that has just started.
+    /// Loads the checkpoint into a newly started replica.
     pub fn load(&mut self, cluster: &mut Cluster, seat: Seat) -> anyhow::Result<()> {
         self.shelf = self.values.shelf(cluster.now_ms());
         for (key, chunk) in at_once(self.shelf.load()).parts {
@@ -36,7 +37,8 @@ impl Storage {
     }
 
     pub fn save(&mut self, instance: &mut Instance) -> anyhow::Result<()> {
-        // The shelf's callbacks cannot fail. A lost instance stays lost, and is reported after them.
+        // The store's callbacks cannot return errors. A failed instance stays failed, so its error
+        // is reported at the end of this function.
         let instance = RefCell::new(instance);
         let retired = |keys: &[String]| instance.borrow_mut().retired(keys).unwrap_or_default();
         let save = |since| {

@@ -1,4 +1,5 @@
-//! Writes to a constant set of keys, and the values that the counters must have.
+//! The workload of the `month` experiment. It writes to a fixed set of keys and tracks the expected
+//! counter values.
 
 use std::collections::BTreeMap;
 
@@ -8,17 +9,17 @@ use dayfly_engine::Chance;
 use super::cluster::{Cluster, Seat};
 
 const KEYS: u64 = 1_000;
-/// The first keys are counters that every batch increments.
+/// Number of popular keys. They come first, and are counters that every batch increments.
 const POPULAR: u64 = 20;
 pub const POPULAR_PATH: &str = "/v1/data/pncounter/key-0";
-/// So many operations fit one frame.
+/// Maximum operations per batch, chosen so that a batch fits into one frame.
 const BATCH_MAX: usize = 250;
 
 pub struct Workload {
     chance: Chance,
-    /// The probability that a batch writes a given key that is not popular.
+    /// The probability that a batch writes a given key other than the popular ones.
     share: f64,
-    /// The confirmed increments of each counter.
+    /// Number of confirmed increments of each counter, by key index.
     counts: BTreeMap<u64, u64>,
 }
 
@@ -31,7 +32,7 @@ impl Workload {
         self.counts.values().sum()
     }
 
-    /// Writes a batch. The first one creates all keys.
+    /// Writes all popular keys and a random sample of the others. The first call writes every key.
     pub fn write(&mut self, cluster: &mut Cluster, seat: Seat) -> anyhow::Result<()> {
         let certain = if self.counts.is_empty() { KEYS } else { POPULAR };
         let keys: Vec<u64> = (0..KEYS).filter(|key| *key < certain || self.chance.happens(self.share)).collect();
@@ -54,7 +55,7 @@ impl Workload {
         format!(r#"{{"type":"{kind}","key":"key-{key}",{operation}}}"#)
     }
 
-    /// Fails unless the replica has all keys, and each counter equals its confirmed increments.
+    /// Checks that the replica has all keys and that each counter equals its confirmed increments.
     pub fn check(&self, cluster: &mut Cluster, seat: Seat) -> anyhow::Result<()> {
         let page = cluster.get(seat, &format!("/v1/data?limit={KEYS}"))?;
         let values = page["values"].as_array().into_iter().flatten();

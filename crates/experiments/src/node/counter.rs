@@ -1,5 +1,5 @@
-//! Counts the elements in a frame. Frames are opaque to hosts, so the component itself counts (`overlay.elements`), in
-//! instances that take part in nothing.
+//! Counts the elements in frames. Frames are opaque to hosts, so the counting is done by separate
+//! component instances (`overlay.elements`) that are not part of the cluster.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,7 +11,7 @@ use dayfly_engine::{Instance, Runtime, VirtualClock, VirtualWorld};
 pub struct Counter {
     runtime: Runtime,
     config: Config,
-    /// Instances that count nothing at the moment: as many as ever counted at once.
+    /// Pool of unused instances. It grows to the largest number of concurrent `count` calls.
     idle: Arc<Mutex<Vec<Instance>>>,
 }
 

@@ -1,4 +1,5 @@
-//! How a host calls the component, and carries out what the component asks for.
+//! Calls the component on behalf of a simulated host, and turns the returned effects into host
+//! outputs.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use crate::message::{Answer, Body, Deed, Frame, Output};
 use crate::moment::Moment;
 use crate::trace::digest;
 
-/// What calls are, in traces.
+/// Identifies the kind of component call in the run's trace.
 #[derive(Clone, Copy)]
 pub(super) enum Call {
     Start = 1,
@@ -35,7 +36,7 @@ impl Node {
     ) -> Result<T, Lost> {
         self.clock.set_ms(self.busy_until.wall_ms());
         self.note(call, argument);
-        let instance = self.instance.as_mut().expect("only what is born and not dead has turns");
+        let instance = self.instance.as_mut().expect("only running replicas take turns");
         let outcome = with(instance);
         self.busy_until = self.busy_until + self.habits.call;
         outcome
@@ -47,7 +48,7 @@ impl Node {
         self.trace.number((call as u64) << 56 ^ argument);
     }
 
-    /// What so many bytes of frames take.
+    /// Advances the host's time by the cost of processing `bytes` bytes of frames.
     pub(super) fn spend_on(&mut self, bytes: usize) {
         self.busy_until = self.busy_until + Moment(bytes as u64 * self.habits.kib_us / 1_024);
     }
@@ -70,7 +71,8 @@ impl Node {
         Ok(())
     }
 
-    /// Carries out what takes no time. Publishing does: the rest was done at `called`.
+    /// Emits the driver's pending actions. Publishes are timestamped after the time spent
+    /// processing their frames, and all other actions at `called`.
     pub(super) fn act(&mut self, called: Moment) {
         let mut actions: Vec<_> = std::iter::from_fn(|| self.driver.next_action()).collect();
         actions.sort_by_key(|action| matches!(action, Action::ServeAnyone(_) | Action::Publish(_)));

@@ -1,4 +1,4 @@
-//! What the driver passes on for a host of the model.
+//! Implements the driver's `Host` trait with the simulation's frame, request and response types.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ pub(super) struct Model;
 
 pub(super) enum Asked {
     Invocation(Box<Invocation>),
-    /// Which of the writes that are followed it has seen.
+    /// Checks which tracked writes the replica has seen.
     Look,
 }
 
@@ -30,7 +30,7 @@ impl Host for Model {
     }
 }
 
-/// The same effects, of frames that the model can pass on.
+/// Converts the component's effects to the driver's type, replacing their frames with `frames`.
 pub(super) fn modelled(effects: contract::Effects, frames: Vec<Frame>) -> Effects<Frame> {
     let contract::Effects { frames: _, next_tick, serve_anyone, quiet, started_anew, replay, done_with } = effects;
     Effects { frames, next_tick, serve_anyone, quiet, started_anew, replay, done_with }

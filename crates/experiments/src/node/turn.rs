@@ -1,4 +1,4 @@
-//! A turn of a host: what has reached it, and what there is to do.
+//! One turn of a simulated host: it passes inputs to the driver, then executes the driver's tasks.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ impl Node {
                     self.driver.linked(backlog, now.into());
                 }
             }
-            // What an earlier link brought went back to its queue.
+            // Ignore deliveries from an earlier connection, because the broker has requeued them.
             Input::Deliver { link, source, tag, body } if is_of_link(link) => {
                 self.driver.delivered(source, tag, body, now.into());
             }
@@ -41,7 +41,7 @@ impl Node {
             Input::Deliver { .. } | Input::Settled { .. } | Input::Log { .. } => {}
             Input::Cut => {
                 (self.link, self.serves_anyone) = (None, false);
-                // The mean of the jitter that real hosts draw.
+                // Real hosts draw a random backoff jitter. Use its mean here.
                 self.driver.unlinked(0.5, now.into());
             }
             Input::Invoke(invocation) => self.driver.ask(Asked::Invocation(invocation)),
@@ -125,9 +125,9 @@ impl Node {
             }
             Task::Invoke(Asked::Invocation(invocation)) => return self.answer(*invocation, counter),
             Task::Invoke(Asked::Look) => return self.look(counter),
-            // Takes no time, and stands in no trace.
+            // This notification takes no virtual time and is not traced.
             Task::Reconnected => return self.instance.as_mut().map_or(Ok(()), Instance::reconnected),
-            // The model of the broker loses nothing.
+            // The simulated broker never loses its log.
             Task::DoubtLog => return Ok(()),
             Task::Connect => {
                 self.links += 1;
@@ -158,7 +158,8 @@ impl Node {
                 self.driver.unsent(status["unsettled"].as_u64().unwrap_or(0) as usize, self.busy_until.into());
                 return Ok(());
             }
-            // It has no store, leaves nothing behind, and asks for bursts as the component gathers them.
+            // Simulated hosts have no checkpoints or graceful shutdown, and leave the timing of
+            // write batches to the component.
             Task::Load | Task::Save | Task::SaveAll | Task::Leave | Task::Retire | Task::SendBurst => {
                 return Ok(());
             }
@@ -207,20 +208,22 @@ impl Node {
         self.take(response.effects, counter)
     }
 
-    /// Has it look for the writes that are followed, if there are some, before this turn or the next is over.
+    /// Queues a check of the tracked writes, unless there are none or a check is already queued.
+    /// The check runs in this turn or the next.
     fn look_later(&mut self) {
         if !self.watches.is_empty() && !std::mem::replace(&mut self.is_looking, true) {
             self.driver.look(Asked::Look);
         }
     }
 
-    /// Looks who of those that are followed has been seen: whoever would answer a reader that has seen it.
+    /// Reports the tracked writes that the replica has seen. A write counts as seen once a read
+    /// with its session token in `dayfly-after` no longer returns 503.
     fn look(&mut self, counter: &Counter) -> Result<(), Lost> {
         self.is_looking = false;
         for (write, token) in std::mem::take(&mut self.watches) {
             let mut request = get("/v1/data/gset/-");
             request.headers.push(("dayfly-after".to_owned(), token.to_string()));
-            // An observer's look takes no time.
+            // This read is only a measurement, so it must not consume virtual time.
             let before = self.busy_until;
             let response = self.call(Call::Invoke, write, |instance| instance.invoke(&request))?;
             self.busy_until = before;
@@ -241,7 +244,7 @@ impl Node {
         self.life = Life::Dead;
         self.link = None;
         self.instance = None;
-        // Whoever waits for an answer hears from the platform that there will be none.
+        // Resetting the driver drops pending requests. The platform reports them as lost.
         self.driver = Self::driver(&self.habits);
         self.inputs = Agenda::default();
     }

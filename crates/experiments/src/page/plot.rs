@@ -1,7 +1,8 @@
-//! Plots, as figures of HTML with SVG in them.
+//! Draws line and bar charts as HTML figures with inline SVG.
 //!
-//! Lines and texts have colours that the page's style puts others for, light or dark ([`INK`], [`GRID`]); those of series
-//! can be told apart on either ground. Legends are HTML, since the width of a text is not known here.
+//! The stylesheet replaces the placeholder colours [`INK`] and [`GRID`] to suit the light or dark
+//! theme. The series colours are readable in both themes. Legends are HTML because text widths are
+//! unknown when the SVG is drawn.
 
 use std::ops::Range;
 
@@ -35,23 +36,24 @@ const PALETTE: [RGBColor; 8] = [
 const WIDTH: u32 = 720;
 const HEIGHT: u32 = 340;
 const ROW: u32 = 26;
-/// The room for the names of rows, and for their values.
+/// Width in pixels reserved for the row labels of a bar chart.
 const NAMES: u32 = 270;
 const VALUES: u32 = 120;
 const TEXT: u32 = 18;
-/// From where the ratio of the greatest to the least is, an axis is logarithmic if it may be.
+/// An axis is logarithmic if all values are positive and the largest is at least this many times
+/// the smallest.
 const WIDE: f64 = 30.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mark {
     Line,
-    /// A line with dots: few points, each of which is one run.
+    /// A line with a dot at each point, for series in which each point is a separate run.
     Dotted,
-    /// A dashed line with rings: what others published.
+    /// A dashed line with hollow circles, for results published by others.
     Reference,
 }
 
-/// A series of points, in the order of their x.
+/// A named series of points, sorted by x.
 pub struct Series {
     pub name: String,
     pub points: Vec<(f64, f64)>,
@@ -60,11 +62,11 @@ pub struct Series {
 
 pub struct Curves {
     pub title: String,
-    /// What the horizontal axis is, and its unit.
+    /// The label and unit of the horizontal axis.
     pub x: (&'static str, Unit),
     pub y: Unit,
     pub series: Vec<Series>,
-    /// What stands below: whose the references are.
+    /// A caption below the plot, which names the sources of published results.
     pub note: String,
 }
 
@@ -102,7 +104,8 @@ enum Scale {
 }
 
 impl Scale {
-    /// For these values, logarithmic if they differ much and are all more than 0.
+    /// Chooses a logarithmic scale if all values are positive and span a wide range, and a linear
+    /// scale otherwise.
     fn of(values: impl Iterator<Item = f64>) -> Self {
         let (mut least, mut most) = (f64::MAX, 0.0f64);
         for value in values {
@@ -116,7 +119,8 @@ impl Scale {
     }
 }
 
-/// A range with two powers of ten in it at least, so that its axis has labels.
+/// Returns a range covering `least..most` that contains at least two powers of ten, so that a
+/// logarithmic axis has labels.
 fn decades(least: f64, most: f64) -> Range<f64> {
     if most / least >= 100.0 {
         return least / 1.3..most * 1.3;
@@ -151,7 +155,8 @@ fn legend(entries: impl Iterator<Item = (String, usize, bool)>) -> String {
     format!("<ul class=\"legend\">\n{}</ul>\n", entries.collect::<String>())
 }
 
-/// Plots of the same series as one SVG that needs no page around it.
+/// Draws the plots as a grid in one standalone SVG. They share a legend, so they must have the same
+/// series.
 pub fn panels(plots: &[Curves]) -> anyhow::Result<String> {
     const COLUMNS: usize = 3;
     const PANEL: (u32, u32) = (400, 270);
@@ -277,7 +282,8 @@ impl Bars {
         Ok(Some(figure(&self.title, &svg, "", &self.note)))
     }
 
-    /// Bars begin at `from`. Our own go on as lines through the references, so that these can be compared with them.
+    /// Draws the bars, starting at `from`. Each measured bar gets a vertical line through the
+    /// published results below it, to make comparison easier.
     fn draw<X>(&self, root: &Area<'_>, x: X, from: f64) -> anyhow::Result<()>
     where
         X: AsRangedCoord<Value = f64>,

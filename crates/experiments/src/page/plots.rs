@@ -1,4 +1,4 @@
-//! Which plots a page has: of one report what is in it, of several how they compare.
+//! Selects the plots of an HTML page: detailed plots for one report, and comparisons for several.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,13 +10,14 @@ use crate::measure::{Interval, Spread};
 use crate::message::Way;
 use crate::published::{Published, distinct};
 
-/// The most points of a curve over time: further intervals are joined.
+/// Maximum number of points in a time series. Adjacent intervals are merged to stay within it.
 const POINTS_MAX: usize = 300;
 
-/// Figures that are plotted together: title and names.
+/// A plot title and the names of the metrics in that plot.
 type Group = (&'static str, &'static [&'static str]);
 
-/// What was told, and how long that took; of one report there are closer plots of it.
+/// Traffic and latency metrics, used only to compare reports. A single report has more detailed
+/// plots of them.
 const TOLD: &[Group] = &[
     ("Bytes", &["delivered_bytes", "delivered_to_others_bytes", "published_bytes", "repair_delivered_bytes"]),
     ("Messages", &["delivered_messages", "published_messages", "repair_delivered_messages"]),
@@ -68,7 +69,8 @@ pub fn of_many(sheets: &[Sheet]) -> anyhow::Result<String> {
     Ok(plots.into_iter().flatten().collect())
 }
 
-/// The figures over the number of replicas, if the reports are of one experiment at several sizes.
+/// Returns one series per metric over cluster size, or `None` unless the reports are different
+/// sizes of the same scenario.
 fn by_replicas(sheets: &[Sheet], figures: &[&str]) -> Option<Vec<Series>> {
     let first = sheets.first()?;
     let is_one = sheets.iter().all(|sheet| sheet.scenario.title == first.scenario.title);
@@ -92,7 +94,7 @@ pub fn published(sheets: &[Sheet]) -> anyhow::Result<String> {
     for name in names {
         let theirs: Vec<&Published> = all.iter().filter(|published| published.figure == name).copied().collect();
         let curves = published_curves(sheets, name, &theirs);
-        // A row a report and a reference would say once more what curves over many sizes say.
+        // Skip the bar chart if curves over several cluster sizes already show the same data.
         let sizes: BTreeSet<u32> = sheets.iter().map(|sheet| sheet.scenario.replicas()).collect();
         if curves.is_none() || sizes.len() == 1 {
             plots.push(published_rows(sheets, name, &theirs).html()?);
@@ -104,7 +106,8 @@ pub fn published(sheets: &[Sheet]) -> anyhow::Result<String> {
     Ok(plots.into_iter().flatten().collect())
 }
 
-/// Whose the references are, and how long ours were: a run made shorter is no equal of what was published.
+/// Returns a caption with the sources of the published results and the duration of our runs, since
+/// a shortened run is not comparable with a published one.
 fn sources(sheets: &[Sheet], theirs: &[&Published]) -> String {
     let sources: BTreeSet<&str> = theirs.iter().map(|published| published.source.as_str()).collect();
     let mut counted: Vec<f64> = sheets.iter().map(|sheet| sheet.told.counted_s).collect();
@@ -127,7 +130,8 @@ fn ours(sheets: &[Sheet], name: &str) -> BTreeMap<String, Vec<(f64, f64)>> {
     ours
 }
 
-/// What was published of several sizes, as curves over these, and ours among them; none, if nothing was.
+/// Plots published and measured values of a metric over cluster size. Returns `None` if no
+/// published configuration has results for several sizes.
 fn published_curves(sheets: &[Sheet], name: &str, theirs: &[&Published]) -> Option<Curves> {
     let mut by_name: BTreeMap<&str, Vec<(f64, f64)>> = BTreeMap::new();
     for figure in theirs {
@@ -154,7 +158,8 @@ fn published_curves(sheets: &[Sheet], name: &str, theirs: &[&Published]) -> Opti
     })
 }
 
-/// Ours, and what was published of as many replicas, in the order of values.
+/// Builds a bar chart of the measured values, followed by the published results for the same
+/// cluster size in ascending order.
 fn published_rows(sheets: &[Sheet], name: &str, theirs: &[&Published]) -> Bars {
     let ours = sheets.iter().filter_map(|sheet| {
         let title = if sheets.len() == 1 { "this run" } else { &sheet.name };
@@ -192,7 +197,7 @@ fn to(way: &str) -> String {
     format!("to {}", if matches!(way, "combiner" | "log") { format!("the {way}") } else { way.to_owned() })
 }
 
-/// None where all are 0.
+/// Builds a bar chart of the named metrics. The chart is empty if all of them are 0.
 fn bars(sheet: &Sheet, title: &str, figures: &[&str]) -> Bars {
     let value = |figure: &&str| sheet.told.figures.get(*figure).copied();
     let has_some = figures.iter().filter_map(value).any(|value| value != 0.0);
@@ -211,7 +216,7 @@ fn spreads(sheet: &Sheet) -> Bars {
     Bars::new("Convergence, staleness and bootstrap time", Unit::Milliseconds, rows)
 }
 
-/// The share of writes that were everywhere, or elsewhere, within a time.
+/// Plots the cumulative distributions of convergence, staleness and bootstrap times.
 fn distribution(sheet: &Sheet) -> Curves {
     let of = &sheet.told.distributions;
     let series = [("convergence", &of.convergence_ms), ("staleness", &of.staleness_ms), ("bootstrap", &of.fill_ms)];
@@ -222,7 +227,8 @@ fn distribution(sheet: &Sheet) -> Curves {
     curves(title, ("time", Unit::Milliseconds), Unit::Percent, series.collect())
 }
 
-/// The intervals, joined to some hundreds at most: with the length of each in seconds.
+/// Splits the report's time series into at most `POINTS_MAX` groups of intervals. Returns each
+/// group with its length in seconds.
 fn intervals(sheet: &Sheet) -> Vec<(f64, &[Interval])> {
     let series = &sheet.told.series;
     let together = series.len().div_ceil(POINTS_MAX).max(1);
@@ -251,7 +257,7 @@ fn line(name: impl Into<String>, points: Vec<(f64, f64)>) -> Series {
     Series { name: name.into(), points, mark: Mark::Line }
 }
 
-/// How stale what was written in an interval was elsewhere; of joined ones the worst.
+/// Plots staleness by time of write. Merged intervals show their worst value.
 fn staleness(sheet: &Sheet) -> Curves {
     let worst = |of: fn(&Spread) -> f64| {
         over_time(sheet, |_, chunk| {

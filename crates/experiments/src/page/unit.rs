@@ -1,10 +1,10 @@
-//! What figures are counted in, and how they are written where there is little room.
+//! Units of metrics, and compact formatting of values for plots and tables.
 
 use indicatif::HumanCount;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
-    /// Bytes; 1 MB is a million of them.
+    /// Bytes, with decimal prefixes (1 MB is 1,000,000 bytes).
     Bytes,
     BytesPerSecond,
     Count,
@@ -25,7 +25,7 @@ impl Unit {
         }
     }
 
-    /// A value in it, with three digits that count.
+    /// Formats `value` with this unit, usually to three significant digits.
     pub fn told(self, value: f64) -> String {
         match self {
             Self::Bytes => scaled(value, &["B", "kB", "MB", "GB", "TB"]),
@@ -54,7 +54,7 @@ fn scaled(value: f64, names: &[&str]) -> String {
     format!("{} {name}", digits(value)).trim_end().to_owned()
 }
 
-/// Three digits that count, without zeros at the end of a fraction.
+/// Formats `value` to three significant digits, without trailing zeros after the decimal point.
 fn digits(value: f64) -> String {
     if value == 0.0 {
         return "0".to_owned();

@@ -1,4 +1,4 @@
-//! What the platform charges, by the keeper's books and price list.
+//! Billing for simulated functions, using the same accounting and prices as `dayfly keep`.
 
 use std::collections::BTreeMap;
 
@@ -14,25 +14,25 @@ pub struct Cost {
     pub requests: f64,
     pub gb_s: f64,
     pub usd: f64,
-    /// USD for a month of 30 days at this rate, nothing of it free.
+    /// Cost in USD of 30 days at this rate, without the free tier.
     pub usd_a_month: f64,
-    /// The same beyond what an account has free each month.
+    /// Cost in USD of 30 days at this rate, after deducting the monthly free tier.
     pub usd_a_month_beyond_free: f64,
     pub free_gb_s_share: f64,
     pub free_requests_share: f64,
 }
 
-/// The books. Only functions are billed.
+/// Tracks billable usage. Only platforms of kind `functions` are billed.
 #[derive(Clone, Debug)]
 pub struct Account {
     bill: Bill,
     memory_mib: u32,
     prices: Prices,
     is_open: bool,
-    /// The billed period that each environment is in.
+    /// The id of each running environment's open billing period.
     periods: BTreeMap<NodeId, u64>,
     next: u64,
-    /// Since when it counts, and what was used before.
+    /// The time at which measurement began, and the usage up to then.
     since: (Moment, Use),
 }
 
@@ -57,8 +57,8 @@ impl Account {
         self.since = (now, self.used(now));
     }
 
-    /// An environment was invoked. With the first of a period it runs, and is billed, until it is frozen; those that it
-    /// takes besides are billed as requests.
+    /// Records an invocation. The first invocation of an awake period is billed for the time until
+    /// the freeze. Further invocations are billed only as requests.
     pub fn invoked(&mut self, id: NodeId, is_first: bool, now: Moment) {
         self.next += 1;
         self.bill.begun(self.next, now.into());
@@ -75,7 +75,7 @@ impl Account {
         }
     }
 
-    /// What it amounts to; none, if nothing is billed.
+    /// Returns the cost since measurement began, or `None` if the platform is not billed.
     pub fn cost(&self, now: Moment) -> Option<Cost> {
         let (since, before) = self.since;
         let used = self.used(now).plus(before.times(-1.0));
@@ -117,9 +117,10 @@ mod tests {
         account.frozen(id, Moment::from_s(32.0));
         let cost = account.cost(Moment::from_s(60.0)).expect("functions are billed");
         assert_eq!((cost.requests, cost.gb_s), (2.0, 30.0));
-        // 43,200 such minutes: 1,296,000 GB-s and 86,400 requests, of which 896,000 and none are not free.
+        // A month has 43,200 minutes, so usage is 1,296,000 GB-s and 86,400 requests. The free tier
+        // covers all of the requests and all but 896,000 GB-s.
         assert_eq!(format!("{:.3} {:.3}", cost.usd_a_month, cost.usd_a_month_beyond_free), "21.617 14.933");
-        // From here on nothing has been used.
+        // `begin` excludes all earlier usage.
         account.begin(Moment::from_s(60.0));
         assert_eq!(account.cost(Moment::from_s(120.0)).map(|cost| cost.usd_a_month), Some(0.0));
         assert_eq!(Account::new(&Platform::default()).cost(Moment::ZERO), None);

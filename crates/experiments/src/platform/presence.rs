@@ -1,12 +1,13 @@
-//! How long replicas live, and how long of that they are frozen.
+//! Measures the share of their lifetime that replicas spend frozen.
 
 use crate::moment::Moment;
 
-/// Shares of the time that replicas lived in which they were frozen, of a hundred.
+/// The percentage of their lifetime that replicas spent frozen.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Frozen {
     pub percent: f64,
-    /// The least and the most of a replica whose whole life was counted; none, if there was none.
+    /// The minimum and maximum among replicas whose whole lifetime was measured, or `None` if there
+    /// were no such replicas.
     pub of_whole_lives: Option<(f64, f64)>,
 }
 
@@ -14,7 +15,7 @@ pub struct Frozen {
 pub struct Life {
     begun: Moment,
     slept: Moment,
-    /// Since when it has been frozen; none: it is not.
+    /// The time at which the replica was frozen, or `None` if it is awake.
     pub idle_since: Option<Moment>,
 }
 
@@ -23,14 +24,14 @@ impl Life {
         Self { begun, slept: Moment::ZERO, idle_since: None }
     }
 
-    /// It is woken. Gives whether it was frozen.
+    /// Marks the replica as awake and returns whether it was frozen.
     pub fn wake(&mut self, now: Moment) -> bool {
         let since = self.idle_since.take();
         since.into_iter().for_each(|since| self.slept = self.slept + (now - since));
         since.is_some()
     }
 
-    /// How long it has lived, and how long of that it was frozen.
+    /// Returns the replica's age and its total frozen time.
     fn times(&self, now: Moment) -> (Moment, Moment) {
         let idle = self.idle_since.map_or(Moment::ZERO, |since| now - since);
         (now - self.begun, self.slept + idle)
@@ -40,7 +41,7 @@ impl Life {
 #[derive(Clone, Debug, Default)]
 pub struct Presence {
     ended: (Moment, Moment),
-    /// Since when it counts, and what there was before.
+    /// The time at which measurement began. `before` holds the totals up to then.
     since: Moment,
     before: (Moment, Moment),
     of_whole_lives: Option<(f64, f64)>,
@@ -88,17 +89,19 @@ mod tests {
         old.idle_since = Some(at(2.0));
         presence.begin([&old].into_iter(), at(10.0));
         assert_eq!(presence.frozen([&old].into_iter(), at(10.0)), Frozen { percent: 0.0, of_whole_lives: None });
-        // Asleep for 5 s of the next 10, awake for the others.
+        // The replica is frozen for 5 s of the first 10 measured seconds.
         assert!(old.wake(at(15.0)) && !old.wake(at(16.0)));
         assert_eq!(presence.frozen([&old].into_iter(), at(20.0)).percent, 50.0);
-        // One of 40 s, frozen for 10 and then for another 20, until it ends; the old one is awake for all that time.
+        // A second replica lives for 40 s and is frozen for 10 s and then for its last 20 s. The
+        // first replica stays awake throughout.
         let mut young = Life::new(at(20.0));
         young.idle_since = Some(at(20.0));
         young.wake(at(30.0));
         young.idle_since = Some(at(40.0));
         presence.end(&young, at(60.0));
         let frozen = presence.frozen([&old].into_iter(), at(60.0));
-        // 5 and 30 of 50 and 40 s. Only the young one's whole life was counted.
+        // The replicas were frozen for 5 of 50 s and 30 of 40 s. Only the second one's whole
+        // lifetime was measured.
         assert_eq!((frozen.percent, frozen.of_whole_lives), (38.889, Some((75.0, 75.0))));
         presence.end(&old, at(60.0));
         assert_eq!(presence.frozen([].into_iter(), at(60.0)), frozen);

@@ -1,4 +1,5 @@
-//! The platform's model by itself: what it orders.
+//! Unit tests of the simulated platform, which check the starts, invocations and kills that it
+//! emits.
 
 use std::sync::{Arc, OnceLock};
 
@@ -9,10 +10,11 @@ use crate::message::{Input, Invocation, NodeId};
 use crate::moment::Moment;
 use crate::scenario::Scenario;
 
-/// From the platform to a replica.
+/// One-way latency from the platform to a replica.
 const DISTANCE: Moment = Moment(750);
 
-/// A platform of such a kind, for three replicas in two regions.
+/// Creates a platform for three replicas in two regions. `settings` is appended to the scenario's
+/// `[platform]` table.
 fn platform(part: &str) -> PlatformModel {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
     let limits = Limits { instances: 1, ..Limits::default() };
@@ -34,13 +36,13 @@ fn request() -> Invocation {
     Invocation { id: 0, request: None, wants_body: false, follow: false }
 }
 
-/// To whom an invocation went.
+/// Drains the platform's outputs and returns the replicas that were invoked.
 fn invoked(orders: &mut Orders) -> Vec<NodeId> {
     let reach = std::mem::take(&mut orders.reach).into_iter();
     reach.filter(|(.., input)| matches!(input, Input::Invoke(_))).map(|(_, id, _)| id).collect()
 }
 
-/// Who is killed, and when.
+/// Drains the platform's outputs and returns the replicas that are killed, with the times.
 fn killed(orders: &mut Orders) -> Vec<(NodeId, Moment)> {
     let reach = std::mem::take(&mut orders.reach).into_iter();
     reach.filter(|(.., input)| matches!(input, Input::Kill)).map(|(at, id, _)| (id, at)).collect()
@@ -72,7 +74,7 @@ fn functions_take_one_request_at_a_time_and_grow_within_bounds() {
     let mut orders = Orders::default();
     (0..2).for_each(|slot| platform.fill(slot, at(0.0), &mut orders));
     assert_eq!(invoked(&mut orders), [NodeId(0), NodeId(1)], "they begin with an invocation of the keeper's");
-    // Both were frozen, the second later.
+    // Freeze replica 0 after 1 s and replica 1 after 2 s.
     for (id, second) in [(0, 1.0), (1, 2.0)] {
         platform.answered(NodeId(id), u64::from(id) + 1);
         platform.frozen(NodeId(id), at(second), &mut orders);
@@ -87,7 +89,8 @@ fn functions_take_one_request_at_a_time_and_grow_within_bounds() {
     let census = platform.census;
     assert_eq!((census.cold_starts, census.throttled, census.invocations), (2, 1, 6));
     let cost = platform.cost(at(4.0)).expect("functions are billed");
-    // 1 s and 2 s are over, and four run since a second: 7 s of 128 MiB.
+    // Two finished periods of 1 s and 2 s, plus four environments running for 1 s each, are 7 s at
+    // 128 MiB.
     assert_eq!((cost.requests, cost.gb_s), (6.0, 7.0 / 8.0));
 }
 
@@ -115,7 +118,8 @@ fn the_idle_are_woken_by_the_keeper_or_reclaimed() {
     assert_eq!(invoked(&mut orders), []);
     platform.keep(at(30.0), &mut orders);
     assert_eq!(invoked(&mut orders), [NodeId(0)]);
-    // It is another sleep by then.
+    // The replica is woken and frozen again, so the idle check for its first freeze must not
+    // reclaim it.
     platform.frozen(NodeId(0), at(40.0), &mut orders);
     platform.answered(NodeId(0), 2);
     platform.frozen(NodeId(0), at(41.0), &mut orders);
@@ -152,6 +156,6 @@ fn random_lives_have_their_mean() {
     }
     let lives: Vec<f64> = killed(&mut orders).iter().map(|(_, at)| at.as_s()).collect();
     let mean = lives.iter().sum::<f64>() / 1_000.0;
-    // What would be longer than three times the mean is cut: 95 % of it are left on average.
+    // Lifetimes are capped at three times the mean, which lowers their average to 95 % of it.
     assert!((88.0..102.0).contains(&mean) && lives.iter().all(|life| *life < 301.0), "{mean}");
 }

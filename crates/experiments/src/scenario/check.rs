@@ -1,16 +1,17 @@
-//! The bounds of what a scenario may say.
+//! Validates scenarios: the ranges of fields and the constraints between them.
 
 use std::ops::RangeInclusive;
 
 use super::{Campaign, Clients, Does, LATENCY_MS, Scenario};
 use crate::published;
 
-/// The most replicas: each takes address space and memory.
+/// Maximum number of replicas in a scenario. Each needs address space and memory.
 pub const REPLICAS_MAX: u32 = 20_000;
-/// The most memories' address space that the engine gives, in MiB: 64 TiB.
+/// Maximum total address space for instance memories, in MiB (64 TiB).
 const ADDRESS_MIB_MAX: u64 = 64 << 20;
 
-/// What may have bounds; none: it is not given.
+/// A numeric field whose range can be checked. `value` returns `None` for an optional field that is
+/// unset.
 pub trait Number {
     fn value(self) -> Option<f64>;
 }
@@ -131,7 +132,8 @@ impl Scenario {
                 self.replicas()
             ));
         }
-        // Whoever replaces one has another name, and nobody would be its neighbour.
+        // Overlay neighbours are fixed by name, so a replacement replica with a new name would have
+        // no neighbours.
         let platform = &self.platform;
         let stay = platform.kind == super::PlatformKind::Standing && platform.life_s.or(platform.mean_life_s).is_none();
         let is_powered = self.outages.iter().all(|outage| outage.kind != super::OutageKind::Power);
@@ -145,8 +147,8 @@ impl Scenario {
         self.replica.memory_mib.unwrap_or(4 * self.replica.store_mib)
     }
 
-    /// How many instances there may be at once: replicas, what replaces them while they end, and some that count
-    /// elements.
+    /// Returns the maximum number of concurrent instances: the replicas, replacements that overlap
+    /// with stopping replicas, and the instances that count elements.
     pub fn instances(&self) -> u32 {
         let grown = if self.platform.kind == super::PlatformKind::Functions { self.platform.environments } else { 0 };
         let replicas = self.replicas().max(grown);
@@ -162,7 +164,7 @@ impl Scenario {
         Ok(())
     }
 
-    /// That a region is one of the places', or the broker's.
+    /// Checks that `region` is the region of one of the `places` or of the broker.
     fn check_region(&self, key: &str, region: &str) -> Result<(), String> {
         let known = self.places.iter().any(|place| place.region == region);
         let known = known || self.broker.region.as_deref() == Some(region);
@@ -239,16 +241,16 @@ mod tests {
     const LEAST: &str = "title = 'x'\nseconds = 10\n[[places]]\nregion = 'eu'\nreplicas = 2\n";
 
     fn refusal(more: &str) -> String {
-        Scenario::read(&format!("{LEAST}{more}")).expect_err("it is wrong").to_string()
+        Scenario::read(&format!("{LEAST}{more}")).expect_err("the scenario is invalid").to_string()
     }
 
     #[test]
     fn the_least_file_has_defaults_for_the_rest() {
-        let scenario = Scenario::read(LEAST).expect("it is well");
+        let scenario = Scenario::read(LEAST).expect("the scenario is valid");
         assert_eq!((scenario.replicas(), scenario.total_s(), scenario.memory_mib()), (2, 10.0, 256));
         assert_eq!(scenario.places[0].zone, "a");
         let again = toml::to_string(&scenario).expect("it is TOML");
-        assert_eq!(Scenario::read(&again).expect("it is well"), scenario);
+        assert_eq!(Scenario::read(&again).expect("the scenario is valid"), scenario);
     }
 
     #[test]
@@ -285,7 +287,8 @@ mod tests {
             ("overlay = 'm'", &["degree is 4", "2 replicas"]),
             ("overlay = 'm'\nplatform.mean_life_s = 5", &["degree is 4"]),
         ] {
-            let told = Scenario::read(&format!("{more}\n{LEAST}{mesh}")).expect_err("it is wrong").to_string();
+            let told =
+                Scenario::read(&format!("{more}\n{LEAST}{mesh}")).expect_err("the scenario is invalid").to_string();
             parts.iter().for_each(|part| assert!(told.contains(part), "{part:?} is missing in: {told}"));
         }
         let killed = format!("overlay = 'm'\nplatform.mean_life_s = 5\n{LEAST}{mesh}\ndegree = 2");

@@ -1,16 +1,18 @@
-//! Who asks for something, when, and for what.
+//! The `[[clients]]` tables of a scenario: where clients run, when they act and which requests they
+//! send.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Which replicas have clients of their own.
+/// Selects the replicas that each get one client of a group.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
 pub enum At {
     #[default]
     Every,
-    /// The first of the first place: a server, where there is one.
+    /// Only the first replica of the first location, which acts as the server in client-server
+    /// scenarios.
     First,
     Others,
 }
@@ -18,33 +20,36 @@ pub enum At {
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
 pub enum Rhythm {
-    /// At even times, from a random one on.
+    /// At fixed intervals, starting at a random offset.
     #[default]
     Steady,
-    /// At random times, independent of each other.
+    /// At exponentially distributed intervals (a Poisson process).
     Poisson,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub struct Clients {
-    /// What they are called in the report.
+    /// The name of the client group in the report.
     pub name: String,
-    /// Which replicas have one each. With functions, so many clients in that place, whose requests go to any there.
+    /// The replicas that each get one client. With functions, this only sets the number and
+    /// location of clients, whose requests go to any replica in their region.
     #[serde(default)]
     pub at: At,
-    /// Only those of this region; none: of all.
+    /// Restricts the clients to this region. If unset, they run in all regions.
     pub region: Option<String>,
-    /// The time between two deeds of one, in milliseconds.
+    /// Mean time between two actions of one client, in milliseconds.
     pub every_ms: f64,
     #[serde(default)]
     pub rhythm: Rhythm,
-    /// From when on, in seconds after the warm-up; before it, if negative.
+    /// Start time of the clients, in seconds after the warm-up. A negative value starts them during
+    /// the warm-up.
     #[serde(default)]
     pub start_s: f64,
-    /// For how long, in seconds; none: to the end of `seconds`.
+    /// How long the clients are active, in seconds. If unset, they run until the scenario's
+    /// `seconds` have passed.
     pub for_s: Option<f64>,
-    /// The most deeds of one.
+    /// Maximum number of actions per client.
     pub deeds: Option<u64>,
     pub does: Does,
 }
@@ -52,31 +57,34 @@ pub struct Clients {
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Does {
-    /// One of these requests, by weight.
+    /// Sends one of these requests, chosen at random by weight.
     Requests(Vec<Ask>),
-    /// Shows one of the advertisements that are left, and counts that.
+    /// Picks one of the remaining advertisements and counts an impression for it.
     Advertise {
-        /// How many there are: the set `advertisements` holds the numbers below as texts.
+        /// The number of advertisements. The set `advertisements` holds their indexes as strings.
         advertisements: u32,
         #[serde(default)]
         by: Offer,
     },
-    /// Looks at the counters of the advertisements that are left, and takes down those that were shown often enough.
+    /// Reads the counters of the remaining advertisements and removes those that have reached their
+    /// impression limit.
     TakeDown(Campaign),
-    /// Adds a contract for each advertisement, and a trigger that withdraws it at its bound. Defines the view that joins
-    /// advertisements and contracts.
+    /// Adds a contract for each advertisement and a trigger that removes the advertisement at its
+    /// impression limit. Defines the view that joins advertisements and contracts.
     Contract(Campaign),
-    /// Fills a `bcounter` for each advertisement with its showings. Defines the view of those that have some left.
+    /// Sets a `bcounter` for each advertisement to its impression limit, and defines a view of the
+    /// counters that are above zero.
     Stock(Campaign),
-    /// Changes so many of the client's own keys of a map (each a `maxregister`): in all as many keys, split evenly.
+    /// Updates random `maxregister` fields of a shared map. The map's keys are divided evenly among
+    /// the clients.
     ChangeMap {
-        /// How many keys all clients have together.
+        /// Total number of keys in the map.
         keys: u32,
-        /// How many of its own a client changes each time, of a hundred.
+        /// The percentage of its own keys that a client updates in each action.
         percent: f64,
     },
     Retwis(Retwis),
-    /// Writes registers, a batch each time: a working set for others to take over.
+    /// Writes one batch of registers per action, to create data for other replicas to bootstrap.
     Fill {
         entries: u32,
         bytes: u32,
@@ -84,54 +92,58 @@ pub enum Does {
     },
 }
 
-/// Where a client finds the advertisements that are left, and how it counts a showing.
+/// How a client finds the remaining advertisements and counts an impression.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
 pub enum Offer {
-    /// In an `orset`; it increments a `gcounter`.
+    /// Reads an `orset` and increments a `gcounter`.
     #[default]
     Set,
-    /// In the view of [`Does::Contract`]; it increments a `gcounter`.
+    /// Reads the view defined by [`Does::Contract`] and increments a `gcounter`.
     Contracts,
-    /// In the view of [`Does::Stock`]; it decrements a `bcounter`, and shows nothing if that is refused.
+    /// Reads the view defined by [`Does::Stock`] and decrements a `bcounter`. A rejected decrement
+    /// does not count as an impression.
     Stocks,
 }
 
-/// Advertisements with their bounds.
+/// The number of advertisements and their impression limit.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub struct Campaign {
     pub advertisements: u32,
-    /// How often each is to be shown, for each replica that there is to be.
+    /// The impression limit of each advertisement, divided by the number of replicas so that it
+    /// scales with the cluster.
     pub shown_per_replica: f64,
 }
 
-/// A request of data: what HTTP would carry.
+/// A template for an HTTP request that reads or writes one key.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub struct Ask {
-    /// How often, against the others.
+    /// The relative probability of choosing this request.
     #[serde(default = "one_f64")]
     pub weight: f64,
     #[serde(rename = "type")]
     pub kind: String,
-    /// The key. In it and in the texts of `operation`, `{client}` is the client's number, `{n}` counts its deeds, and
-    /// `{below:N}` is a random number below N.
+    /// The key. Here and in the strings of `operation`, `{client}` expands to the client's index,
+    /// `{n}` to the number of its earlier actions, and `{below:N}` to a random number below N.
     pub key: String,
-    /// The operation; none: the key is read. What would need an empty JSON table is not possible in it.
+    /// The write operation, or `None` to read the key. Operations that need an empty JSON object
+    /// cannot be expressed.
     pub operation: Option<BTreeMap<String, toml::Value>>,
 }
 
-/// The mix of Retwis. What is not followed or posted reads a timeline.
+/// Parameters of the Retwis workload, a Twitter clone. Actions that neither follow nor post read a
+/// timeline.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub struct Retwis {
     pub users: u32,
-    /// How much the first are preferred: Zipf's exponent.
+    /// The exponent of the Zipf distribution from which users are chosen.
     pub zipf: f64,
-    /// Of a hundred deeds, how many follow somebody.
+    /// The percentage of actions that follow a user.
     pub follow: f64,
-    /// Of a hundred deeds, how many post.
+    /// The percentage of actions that write a post.
     pub post: f64,
     pub post_bytes: u32,
     pub id_bytes: u32,

@@ -1,4 +1,4 @@
-//! Overlays: who is whose neighbour.
+//! Overlay topologies, in which replicas gossip with a fixed set of neighbours.
 
 use std::collections::BTreeSet;
 
@@ -7,25 +7,27 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
 pub enum Topology {
-    /// A partial mesh: all on a ring, each linked to the nearest ones on both sides.
+    /// A partial mesh: replicas form a ring, and each is linked to its nearest neighbours on both
+    /// sides.
     Mesh,
-    /// A tree: each but the leaves has two children.
+    /// A binary tree.
     Tree,
 }
 
-/// An overlay in which a scenario can be run in place of speaking to everyone through the broker.
+/// A gossip topology that a scenario can use instead of broadcasting through the broker.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub struct Overlay {
-    /// What a run with it is, in a line, in place of `title`.
+    /// Replaces the scenario's `title` when this overlay is used.
     pub title: String,
     pub topology: Topology,
-    /// Of a mesh, how many links each has; even, and fewer than there are replicas.
+    /// The number of neighbours per replica in a mesh. Must be even and less than the number of
+    /// replicas.
     #[serde(default = "four")]
     pub degree: u32,
-    /// How often each sends what is new, in milliseconds.
+    /// How often each replica sends new changes to its neighbours, in milliseconds.
     pub interval_ms: u32,
-    /// In place of the scenario's `published_from`.
+    /// Replaces the scenario's `published_from` when this overlay is used.
     #[serde(default)]
     pub published_from: Vec<String>,
 }
@@ -35,7 +37,7 @@ fn four() -> u32 {
 }
 
 impl Overlay {
-    /// The neighbours of one of so many, by their numbers.
+    /// Returns the indexes of the neighbours of replica `of` in a cluster of `count` replicas.
     pub fn neighbours(&self, of: usize, count: usize) -> Vec<usize> {
         let linked: BTreeSet<usize> = match self.topology {
             Topology::Mesh => {
@@ -64,7 +66,7 @@ mod tests {
         let links = |overlay: &Overlay, count: usize| -> usize {
             let of: Vec<Vec<usize>> = (0..count).map(|of| overlay.neighbours(of, count)).collect();
             for (one, others) in of.iter().enumerate() {
-                others.iter().for_each(|other| assert!(of[*other].contains(&one), "{other} knows nothing of {one}"));
+                others.iter().for_each(|other| assert!(of[*other].contains(&one), "{other} has no link back to {one}"));
             }
             of.iter().map(Vec::len).sum::<usize>() / 2
         };

@@ -1,5 +1,5 @@
-//! What follows for more replicas from runs of two sizes, if what grew between them goes on growing as it did: as a power
-//! of their number. It is arithmetic, no measurement, and says so.
+//! Extrapolates results to a larger cluster by fitting a power law to the runs of two sizes. The
+//! rows are labelled so that they are not mistaken for measurements.
 
 use serde::Deserialize;
 
@@ -11,13 +11,13 @@ use indicatif::HumanCount;
 #[serde(deny_unknown_fields)]
 pub struct Towards {
     pub replicas: u32,
-    /// From the runs of which two sizes, the smaller first.
+    /// The two measured cluster sizes, the smaller first.
     pub from: [u32; 2],
 }
 
-/// Two rows: the powers, and what they come to.
+/// Returns two rows: the fitted exponent and the extrapolated value of each column.
 ///
-/// `measured` has a value for each column, of both sizes; none, if one has no report.
+/// `measured` holds the column values for both sizes, or is `None` if either run has no report.
 pub fn rows(towards: Towards, columns: &[&str], measured: Option<[Vec<Option<f64>>; 2]>) -> [Row; 2] {
     let Towards { replicas, from: [few, many] } = towards;
     let row = |name: String, shown: &dyn Fn(usize, f64, f64) -> String| {

@@ -1,4 +1,5 @@
-//! Tables in a document of Markdown, each between its marks.
+//! Replaces the generated tables in a Markdown document. Each table lies between two marker
+//! comments.
 
 use std::fmt::Write;
 
@@ -9,13 +10,13 @@ const MARK: &str = "<!-- Table ";
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Cell {
-    /// What is known without a run.
+    /// Text that does not depend on a run, such as a label or a published result.
     Known(String),
-    /// What a run told; none, if there is no report of it.
+    /// A measured value, or `None` if the run has no report.
     Ours(Option<String>),
 }
 
-/// A row. Its first cells, so many, say what it is of.
+/// A table row. Its first `keys` cells identify it across updates of the document.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Row {
     pub cells: Vec<Cell>,
@@ -38,8 +39,8 @@ impl Section {
         format!("<!-- The end of {}. -->\n", self.name)
     }
 
-    /// The table's text. A row of which there is no report stays as it stood: a run that is not made again takes nothing
-    /// away. Where no row of it stood, or other columns did, it is not run.
+    /// Renders the table. Cells without a report keep their value from the `old` table, so skipping
+    /// a run loses no results. If the row is new or the columns have changed, it shows `not run`.
     fn text(&self, old: &str) -> String {
         let mut out = line(&self.head);
         let rule: String = self.head.iter().map(|_| "|---").chain(["|\n"]).collect();
@@ -135,19 +136,21 @@ mod tests {
         let a = vec![known("a"), known("5"), ours("4"), ours("1.25")];
         let b = |theirs| vec![known("b"), known(theirs), Cell::Ours(None), Cell::Ours(None)];
         let head = "| run | theirs | ours | more |\n|---|---|---|---|\n";
-        let first = with_sections(&document(""), &[section(vec![a, b("7")])]).expect("it has marks");
+        let first = with_sections(&document(""), &[section(vec![a, b("7")])]).expect("the document has markers");
         let rows = "| a | 5 | 4 | 1.25 |\n| b | 7 | not run | – |\n";
         assert_eq!(first, document(&format!("\n{head}{rows}\n")));
-        // Now of b alone there is a report, and what is known of a has changed.
+        // Now only `b` has a report. Row `a` keeps its measured values, while its published value
+        // changes.
         let a = vec![known("a"), known("6"), Cell::Ours(None), Cell::Ours(None)];
         let b = vec![known("b"), known("7"), ours("3"), ours("2.33")];
-        let second = with_sections(&first, &[section(vec![b, a.clone()])]).expect("it has marks");
+        let second = with_sections(&first, &[section(vec![b, a.clone()])]).expect("the document has markers");
         let rows = "| b | 7 | 3 | 2.33 |\n| a | 6 | 4 | 1.25 |\n";
         assert_eq!(second, document(&format!("\n{head}{rows}\n")));
-        // Other columns: what stood there may mean something else.
+        // After a column heading changes, the old values are discarded because their meaning may
+        // differ.
         let mut other = section(vec![a]);
         other.head[3] = "less".to_owned();
-        let third = with_sections(&second, &[other]).expect("it has marks");
+        let third = with_sections(&second, &[other]).expect("the document has markers");
         assert!(third.contains("| a | 6 | not run | – |"), "{third}");
     }
 

@@ -1,4 +1,4 @@
-//! The list of a document's tables.
+//! Parses and validates the TOML file that lists a document's tables and the runs in each.
 
 use std::fs;
 use std::path::Path;
@@ -48,7 +48,7 @@ pub struct List {
 #[derive(Debug)]
 pub struct Table {
     pub name: String,
-    /// What of the reports it shows: figures by name, or members by their path.
+    /// The values to show, each a metric name or a path into the report.
     pub figures: Vec<String>,
     pub runs: Vec<Run>,
     pub towards: Option<Towards>,
@@ -56,11 +56,12 @@ pub struct Table {
 
 #[derive(Debug)]
 pub struct Run {
-    /// What stands after `dayfly experiment run`.
+    /// The arguments of `dayfly experiment run`.
     pub line: String,
-    /// What published figures it stands beside, as far as they are of as many replicas.
+    /// References to published results to compare with. Only results for the same cluster size are
+    /// shown.
     pub beside: Vec<String>,
-    /// It is run only where that is asked for.
+    /// Whether the run is skipped unless `--large` is passed or `--only` names it exactly.
     pub is_large: bool,
     pub scenario: Scenario,
     pub replicas: u32,
@@ -146,8 +147,8 @@ impl List {
         runs
     }
 
-    /// Those that are to be run: all, or only those that are named; large ones only if that is asked for, or if one is
-    /// named exactly.
+    /// Returns the runs that match `only`, or all runs if `only` is empty. Large runs are included
+    /// only if `large` is set or they are named exactly.
     pub fn wanted(&self, only: &[String], large: bool) -> Result<Vec<&Run>, Wrong> {
         let of_table = |name: &str, run: &Run| {
             let mut named = self.tables.iter().filter(|table| table.name == name);

@@ -1,4 +1,4 @@
-//! Where reports are kept.
+//! A directory that caches one report per run for `dayfly experiment tables`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,12 +22,13 @@ impl Shelf {
     }
 
     fn path(&self, run: &Run) -> PathBuf {
-        // What may stand in a line and not in a file's name.
+        // Replace slashes and whitespace to turn the command line into a file name.
         let name: String = run.line.chars().map(|c| if c == '/' || c.is_whitespace() { '_' } else { c }).collect();
         self.folder.join(name).with_added_extension("json")
     }
 
-    /// A run's report, if there is one of the present component, of the very scenario, to its end.
+    /// Returns the cached report of `run`, provided that it is from an uninterrupted run with the
+    /// current component and scenario.
     pub fn report(&self, run: &Run) -> anyhow::Result<Option<Report>> {
         let path = self.path(run);
         if !path.exists() {
@@ -39,10 +40,11 @@ impl Shelf {
         Ok(is_of_now.then_some(told))
     }
 
-    /// Makes it, in a process of its own: so its memory is that of this run alone. Gives false if it was interrupted.
+    /// Performs `run` and caches its report. Uses a child process so that peak memory is measured
+    /// for this run alone. Returns `false` if the run was interrupted.
     ///
     /// # Errors
-    /// The run failed. It has said why.
+    /// Fails if the run fails, in which case the child process has printed the reason.
     pub fn make(&self, run: &Run, note: Option<&str>, threads: Option<u16>) -> anyhow::Result<bool> {
         let (path, part) = (self.path(run), self.path(run).with_added_extension("part"));
         let mut command = Command::new(std::env::current_exe()?);
@@ -53,7 +55,7 @@ impl Shelf {
         match status.code() {
             Some(0) => {}
             Some(130) => return Ok(false),
-            // Most likely the system took it, for want of memory.
+            // If there is no exit code, the likely cause is the out-of-memory killer.
             Some(_) | None => bail!("`dayfly experiment run {}` failed with {status}", run.line),
         }
         fs::rename(&part, &path).with_context(|| format!("cannot write {}", path.display()))?;

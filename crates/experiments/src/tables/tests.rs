@@ -1,4 +1,5 @@
-//! The list that the repository's own document is made of, and tables of reports that are made up.
+//! Tests of the repository's `tables.toml`, of run selection, and of table rendering with synthetic
+//! reports.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,10 +11,10 @@ use super::*;
 use crate::Wrong;
 
 fn own_list() -> List {
-    List::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tables.toml")).expect("it is sound")
+    List::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tables.toml")).expect("the list is valid")
 }
 
-/// A report of some figures.
+/// Builds a synthetic report with the given metrics.
 fn report(figures: serde_json::Value) -> Report {
     let report = json!({
         "schema": 1, "component": "0123456789abcdef", "trace": "t", "scenario": {}, "figures": figures,
@@ -23,7 +24,7 @@ fn report(figures: serde_json::Value) -> Report {
     serde_json::from_value(report).expect("a report")
 }
 
-/// The texts of a row; `?` where there is no report.
+/// Returns the text of each cell in `row`, with `?` for cells that have no report.
 fn texts(row: &Row) -> Vec<&str> {
     let text = |cell| match cell {
         &Cell::Known(ref text) | &Cell::Ours(Some(ref text)) => text.as_str(),
@@ -43,13 +44,13 @@ fn each_published_figure_stands_beside_a_run() {
                     row.replicas == run.replicas && table.figures.contains(&row.figure.to_owned())
                 };
                 let of_run: Vec<_> = rows.into_iter().filter(of_run).collect();
-                assert!(run.is_large || !of_run.is_empty(), "nothing of its size stands beside {}", run.line);
+                assert!(run.is_large || !of_run.is_empty(), "no published result has the cluster size of {}", run.line);
                 shown.extend(of_run.into_iter().map(|row| format!("{row:?}")));
             }
         }
     }
     for (name, row) in published::tests::all() {
-        assert!(shown.contains(&format!("{row:?}")), "of {name}, nothing stands beside {row:?}");
+        assert!(shown.contains(&format!("{row:?}")), "{name}: no run is compared with {row:?}");
     }
 }
 
@@ -65,7 +66,7 @@ fn only_what_is_named_is_run_and_large_ones_only_if_that_is_said() {
         figures = ["delivered_bytes"]
         runs = [{ run = "gset --seed 2" }, { run = "gcounter" }]
     "#;
-    let list = List::parse(text).expect("it is sound");
+    let list = List::parse(text).expect("the list is valid");
     let wanted = |only: &[&str], large| -> Result<Vec<String>, Wrong> {
         let only: Vec<String> = only.iter().map(|name| (*name).to_owned()).collect();
         Ok(list.wanted(&only, large)?.into_iter().map(|run| run.line.clone()).collect())
@@ -122,7 +123,7 @@ fn a_row_tells_theirs_ours_and_how_often_one_is_in_the_other() {
         figures = ["convergence_p99_ms", "platform.killed", "platform.hurt"]
         runs = [{ run = "churn" }]
     "#;
-    let list = List::parse(text).expect("it is sound");
+    let list = List::parse(text).expect("the list is valid");
     let of =
         |figures| BTreeMap::from([("gset", report(figures)), ("churn", report(json!({ "convergence_p99_ms": 1250 })))]);
     let reports = of(json!({ "delivered_to_others_elements": 28_000 }));
