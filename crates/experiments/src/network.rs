@@ -57,6 +57,7 @@ fn latency(network: &Network, a: [&String; 2], b: [&String; 2]) -> Moment {
 /// Size of the AMQP, TCP and IP headers that are added to each message body.
 pub const MESSAGE_OVERHEAD_BYTES: usize = 64;
 
+/// A resource that serves one user at a time in FIFO order, such as a network link or a CPU.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Line {
     free_at: Moment,
