@@ -1,4 +1,5 @@
-//! Real replicas on an object store in memory, which is slow, fails, and remembers each state that it was in.
+//! Tests checkpoints in an object store. Real replicas use an in-memory store that injects delays
+//! and failures, and records its contents after each deletion.
 
 mod guest;
 
@@ -30,19 +31,20 @@ struct Store(Mutex<State>);
 #[derive(Default)]
 struct State {
     content: Content,
-    /// Delays requests, and fails some before or after they take effect.
+    /// If set, requests are delayed at random, and some fail before or after they take effect.
     chance: Option<Chance>,
-    /// Objects whose keys begin like this wait to be stored.
+    /// If set, uploads whose key has this prefix block until the field is cleared.
     held: Option<&'static str>,
-    /// How many had to.
+    /// Number of 10 ms sleeps by blocked uploads. Nonzero once an upload has been blocked.
     waited: usize,
     is_down: bool,
-    /// How many increments were confirmed.
+    /// Number of increments that replicas have acknowledged to the test.
     confirmed: u64,
     uploaded_bytes: usize,
-    /// All requests but deletions.
+    /// Number of list, get and put requests. Deletions are not billed.
     billed_requests: usize,
-    /// The content after each deletion, and what was confirmed by then.
+    /// The store's contents after each deletion, with the number of increments acknowledged by
+    /// then.
     history: Vec<(Content, u64)>,
 }
 
@@ -52,10 +54,10 @@ impl Store {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("nobody panicked")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
-    /// The uploaded bytes and billed requests since the last call.
+    /// Returns the uploaded bytes and the number of billed requests since the last call.
     fn take_traffic(&self) -> (usize, usize) {
         let mut state = self.state();
         (std::mem::take(&mut state.uploaded_bytes), std::mem::take(&mut state.billed_requests))
@@ -97,7 +99,8 @@ impl Objects for Store {
                 sleep(Duration::from_millis(10)).await;
             }
             self.request(|state| {
-                // Where requests go wrong claims vanish, so that replicas merge at the same time.
+                // With fault injection on, discard compaction claims so that replicas compact
+                // concurrently.
                 if state.chance.is_none() || !key.starts_with("claim") {
                     assert!(state.content.insert(key, body).is_none(), "an object is overwritten");
                 }
@@ -115,7 +118,8 @@ impl Objects for Store {
     }
 }
 
-/// A replica that has no peers: it shares only the store with others.
+/// Starts a replica on a private bus, so that it exchanges data with other replicas only through
+/// `store`.
 async fn start(store: &Arc<Store>) -> Replica {
     start_with(store, |_| {}).await
 }
@@ -136,19 +140,19 @@ fn request(method: &str, path: &str, body: String) -> Request {
 }
 
 async fn write(replica: &Replica, path: &str, operation: Value) -> u16 {
-    replica.invoke(request("POST", path, operation.to_string())).await.expect("it lives").status
+    replica.invoke(request("POST", path, operation.to_string())).await.expect("the replica is running").status
 }
 
 async fn increment(replica: &Replica) -> u16 {
     write(replica, VISITS, json!({"increment": 1})).await
 }
 
-/// Replaces a long value, which leaves waste in the store.
+/// Overwrites a 40 kB register, which leaves obsolete bytes in the store for compaction to remove.
 async fn overwrite(replica: &Replica) -> u16 {
     write(replica, "/v1/data/lwwregister/long", json!({"set": "x".repeat(40_000)})).await
 }
 
-/// None: the replica has ended.
+/// Returns the JSON body of `GET path`, or `None` if the replica has stopped.
 async fn read(replica: &Replica, path: &str) -> Option<Value> {
     let answer = replica.invoke(request("GET", path, String::new())).await.ok()?;
     Some(serde_json::from_slice(&answer.body).expect("it is JSON"))
@@ -158,7 +162,8 @@ async fn visits(replica: &Replica) -> Option<u64> {
     Some(read(replica, VISITS).await?["value"].as_u64().unwrap_or(0))
 }
 
-/// What is left if all replicas die now.
+/// Returns the counter value that would survive if all replicas died now, by starting a replica on
+/// a copy of `store`.
 async fn stored_visits(store: &Store) -> Option<u64> {
     let copy = Store::of(store.state().content.clone());
     visits(&start(&copy).await).await
@@ -173,7 +178,7 @@ async fn at_every_step_of_saves_and_merges_the_store_has_all_that_was_confirmed(
             let before = store.state().confirmed;
             let replica = start(&store).await;
             let Some(found) = visits(&replica).await else { continue };
-            assert!(found >= before, "a newcomer found {found} of {before}");
+            assert!(found >= before, "a new replica found {found} of {before}");
             overwrite(&replica).await;
             for _ in 0..life + lane {
                 if increment(&replica).await == 200 {
@@ -238,13 +243,13 @@ async fn the_delta_of_a_failed_save_is_not_lost() {
     let replica = start_with(&store, |options| options.save_every_ms = 0).await;
     fill(&replica).await;
     store.state().is_down = true;
-    // Too large to be repeated by the next save.
+    // This write's delta is too large for the next save to include again.
     assert_eq!(overwrite(&replica).await, 503);
     store.state().is_down = false;
     assert_eq!(increment(&replica).await, 200);
-    let root = read(&replica, "/v1/status").await.expect("it lives")["root"].take();
+    let root = read(&replica, "/v1/status").await.expect("the replica is running")["root"].take();
     let copy = Store::of(store.state().content.clone());
-    assert_eq!(read(&start(&copy).await, "/v1/status").await.expect("it lives")["root"], root);
+    assert_eq!(read(&start(&copy).await, "/v1/status").await.expect("the replica is running")["root"], root);
 }
 
 #[tokio::test]
@@ -256,7 +261,7 @@ async fn a_write_that_changes_nothing_is_confirmed_only_once_what_it_relies_on_i
     once.headers.push(("idempotency-key".into(), "0123456789abcdef".into()));
     for (is_down, status) in [(true, 503), (true, 503), (false, 200)] {
         store.state().is_down = is_down;
-        assert_eq!(replica.invoke(once.clone()).await.expect("it lives").status, status);
+        assert_eq!(replica.invoke(once.clone()).await.expect("the replica is running").status, status);
     }
     assert_eq!(stored_visits(&store).await, Some(1));
 }
@@ -267,25 +272,29 @@ async fn a_trigger_write_is_stored_before_a_read_or_a_watch_reveals_it() {
         let store = Arc::new(Store::default());
         let replica = start_with(&store, |options| options.save_every_ms = 0).await;
         let watch = replica.watch_read(request("GET", VISITS, String::new()));
-        let mut watched = if is_watched { Some(watch.await.expect("it lives")) } else { None };
+        let mut watched = if is_watched { Some(watch.await.expect("the replica is running")) } else { None };
         let trigger = json!({
             "when": {"type": "gcounter", "key": "shown", "until": 1},
             "write": [{"type": "gcounter", "key": "visits", "increment": 1}],
         });
         let defined = replica.invoke(request("PUT", "/v1/triggers/t", trigger.to_string())).await;
-        assert_eq!(defined.expect("it lives").status, 204);
+        assert_eq!(defined.expect("the replica is running").status, 204);
         assert_eq!(write(&replica, "/v1/data/gcounter/shown", json!({"increment": 1})).await, 200);
         match &mut watched {
-            Some(watched) => while watched.next().await.expect("it lives").status != 200 {},
+            Some(watched) => while watched.next().await.expect("the replica is running").status != 200 {},
             None => eventually("the trigger fires", async || visits(&replica).await == Some(1)).await,
         }
-        // The value would not show a loss, since the successor would fire the trigger again. It
-        // would do that as another writer, so the state digest does.
-        let revealed = read(&replica, "/v1/status").await.expect("it lives")["root"].clone();
+        // Compare state digests, because the value would hide a lost write: the successor would
+        // fire the trigger again, but under another writer id.
+        let revealed = read(&replica, "/v1/status").await.expect("the replica is running")["root"].clone();
         replica.kill();
         let copy = Store::of(store.state().content.clone());
         let successor = start(&copy).await;
-        assert_eq!(read(&successor, "/v1/status").await.expect("it lives")["root"], revealed, "{is_watched}");
+        assert_eq!(
+            read(&successor, "/v1/status").await.expect("the replica is running")["root"],
+            revealed,
+            "{is_watched}"
+        );
     }
 }
 
@@ -295,20 +304,20 @@ async fn while_the_store_fails_no_read_or_watch_reveals_an_unstored_write() {
     let replica = start_with(&store, |options| options.save_every_ms = 0).await;
     let get = || request("GET", VISITS, String::new());
     assert_eq!(increment(&replica).await, 200);
-    let mut watched = replica.watch_read(get()).await.expect("it lives");
-    assert_eq!(watched.next().await.expect("it lives").status, 200);
+    let mut watched = replica.watch_read(get()).await.expect("the replica is running");
+    assert_eq!(watched.next().await.expect("the replica is running").status, 200);
     store.state().is_down = true;
     assert_eq!(visits(&replica).await, Some(1), "stored data is readable");
 
     assert_eq!(increment(&replica).await, 503);
-    assert_eq!(read(&replica, VISITS).await.expect("it lives")["error"]["code"], "no_replica");
-    assert_eq!(watched.next().await.expect("it lives").status, 503);
-    let mut late = replica.watch_read(get()).await.expect("it lives");
-    assert_eq!(late.next().await.expect("it lives").status, 503);
-    assert!(read(&replica, "/v1/status").await.expect("it lives")["unstored"].is_string());
+    assert_eq!(read(&replica, VISITS).await.expect("the replica is running")["error"]["code"], "no_replica");
+    assert_eq!(watched.next().await.expect("the replica is running").status, 503);
+    let mut late = replica.watch_read(get()).await.expect("the replica is running");
+    assert_eq!(late.next().await.expect("the replica is running").status, 503);
+    assert!(read(&replica, "/v1/status").await.expect("the replica is running")["unstored"].is_string());
 
     store.state().is_down = false;
-    while watched.next().await.expect("it lives").status != 200 {}
+    while watched.next().await.expect("the replica is running").status != 200 {}
     assert_eq!(stored_visits(&store).await, Some(2));
     assert_eq!(visits(&replica).await, Some(2));
 }
@@ -327,8 +336,8 @@ async fn a_replica_that_is_frozen_in_a_merge_for_longer_than_the_retention_loses
     store.state().held = None;
     sleep(Duration::from_millis(2_100)).await;
     assert_eq!(increment(&replica).await, 200);
-    let status = read(&replica, "/v1/status").await.expect("it lives");
-    assert!(status["incarnation"].as_u64() > Some(replica.incarnation()), "it started anew");
+    let status = read(&replica, "/v1/status").await.expect("the replica is running");
+    assert!(status["incarnation"].as_u64() > Some(replica.incarnation()), "the replica has a new incarnation");
     replica.leave().await;
     assert_eq!(stored_visits(&store).await, Some(4));
 }
@@ -366,7 +375,8 @@ async fn a_store_that_was_emptied_is_filled_again() {
     eventually("all is stored", async || stored_visits(&store).await == Some(2)).await;
 }
 
-/// Has six replicas count and die, and waits until their successor has folded them and their parts are gone.
+/// Lets six replicas each increment a counter and die, then waits until a successor has folded
+/// their writers and deleted their checkpoint parts. `keys` lists the stored parts.
 async fn fold(store: &Arc<Store>, vault: Option<DirectoryVault>, keys: impl Fn() -> Vec<String>) {
     let hurried = |options: &mut ReplicaOptions| {
         (options.config.retention_ms, options.config.skew_ms) = (4_000, 100);
@@ -381,7 +391,7 @@ async fn fold(store: &Arc<Store>, vault: Option<DirectoryVault>, keys: impl Fn()
     let dead = keys();
     assert_eq!(dead.len(), 6);
     let successor = start_with(store, hurried).await;
-    // The sum may stay with one of them.
+    // One part may remain, because the folded sum can be stored under one of the dead writers.
     eventually("their parts are gone", async || {
         assert_eq!(visits(&successor).await, Some(6));
         let left = keys();
@@ -402,7 +412,7 @@ async fn parts_of_folded_writers_leave_the_object_store_and_the_folder() {
         parts.map(|part| part.key).collect()
     };
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("folded");
-    // An earlier run may have left it.
+    // Remove the directory of an earlier run, if there is one.
     let _ = std::fs::remove_dir_all(&folder);
     let vault = DirectoryVault::open(&folder).expect("it can be made");
     tokio::join!(fold(&store, None, in_store), fold(&store, Some(vault.clone()), || vault.keys()));

@@ -1,4 +1,4 @@
-//! The in-process bus: each route, bound and failure mode that a broker has.
+//! Tests the routes, size limits and failure modes of `Bus`, the in-process broker.
 
 use dayfly_engine::broker::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX};
 use dayfly_engine::contract::{Frame, Receipt, Route, Verdict};
@@ -7,7 +7,7 @@ use dayfly_engine::{
 };
 
 const RETENTION_MS: u64 = 10_000;
-/// What a message counts beyond its body.
+/// Bytes that each message counts towards a queue's size limit, in addition to its body.
 const OVERHEAD: usize = 64;
 
 struct Bench {
@@ -30,7 +30,7 @@ impl Bench {
         self.bus.connect(&Attachment { name: name.to_owned(), retention_ms: RETENTION_MS })
     }
 
-    /// Publishes one body and returns what the broker said.
+    /// Publishes one frame with an optional TTL, and returns its publish outcome.
     fn publish_with(&mut self, from: &mut BusLink, route: Route, body: &[u8], ttl_ms: Option<u32>) -> Verdict {
         self.next_id += 1;
         from.publish(vec![Frame { id: self.next_id, route, body: body.to_vec(), ttl_ms }]);
@@ -49,7 +49,7 @@ impl Bench {
     }
 }
 
-/// All that a link has been delivered, without acknowledging.
+/// Returns all pending deliveries of `link` without acknowledging them.
 fn take(link: &mut BusLink) -> Vec<Delivery> {
     let mut all = Vec::new();
     while let Some(event) = link.try_next() {
@@ -61,7 +61,7 @@ fn take(link: &mut BusLink) -> Vec<Delivery> {
     all
 }
 
-/// The bodies that a link has been delivered; all are acknowledged.
+/// Acknowledges all pending deliveries of `link` and returns their bodies.
 fn bodies(link: &mut BusLink) -> Vec<Vec<u8>> {
     let deliveries = take(link);
     link.acknowledge(&deliveries.iter().map(|delivery| delivery.tag).collect::<Vec<_>>());
@@ -135,7 +135,7 @@ fn an_inbox_vanishes_when_unused_for_the_retention_and_its_sender_is_told() {
     let mut b = bench.connect("b");
     assert_eq!(b.backlog(), 0);
     assert!(bodies(&mut b).is_empty());
-    // It is used again, so it does not expire.
+    // The recreated inbox has a consumer, so it does not expire.
     bench.clock.advance_ms(2 * RETENTION_MS);
     assert_eq!(bench.publish(&mut a, one("b"), b"here"), Verdict::Confirmed);
 }
@@ -198,7 +198,7 @@ fn a_message_is_worth_nothing_after_its_time_to_live() {
     bench.publish_with(&mut a, Route::Anyone, b"short, anyone", Some(50));
     bench.clock.advance_ms(50);
     assert_eq!(bodies(&mut b), [b"long".to_vec(), b"for good".to_vec()]);
-    // The expired one does not count as held.
+    // The expired message must not occupy one of the consumer's prefetch slots.
     for _ in 0..BusConfig::default().anyone_prefetch {
         bench.publish(&mut a, Route::Anyone, b"again");
     }
@@ -215,7 +215,7 @@ fn what_was_not_acknowledged_comes_again_and_is_marked() {
     let first = take(&mut b);
     assert!(first.iter().all(|delivery| !delivery.redelivered && delivery.source == Source::Inbox));
     b.acknowledge(&[first[1].tag, 9_999]);
-    // A kill.
+    // Dropping the connection simulates a crash.
     drop(b);
     bench.publish(&mut a, one("b"), b"4");
     let mut b = bench.connect("b");
@@ -241,7 +241,7 @@ fn anyone_goes_round_those_that_serve() {
     let (mut a, mut b, mut c, mut d) = (bench.connect("a"), bench.connect("b"), bench.connect("c"), bench.connect("d"));
     for link in [&mut b, &mut c, &mut d] {
         link.serve_anyone(true);
-        // Saying so twice changes nothing.
+        // Subscribing twice must not double a consumer's share of the messages.
         link.serve_anyone(true);
     }
     for number in 0..6 {
@@ -314,14 +314,14 @@ fn the_queue_anyone_is_bounded() {
     for _ in 0..2 {
         assert_eq!(bench.publish_with(&mut a, Route::Anyone, &[0; 10], Some(100)), Verdict::Confirmed);
     }
-    // Nobody serves it and it is full.
+    // The queue is full and has no consumer, so the frame is unroutable.
     assert_eq!(bench.publish(&mut a, Route::Anyone, &[1; 10]), Verdict::Unroutable);
-    // Expired messages make room.
+    // Expired messages no longer count towards the size limit.
     bench.clock.advance_ms(100);
     for _ in 0..2 {
         assert_eq!(bench.publish(&mut a, Route::Anyone, &[2; 10]), Verdict::Confirmed);
     }
-    // Somebody serves it and holds one, so one more fits.
+    // The new consumer prefetches one message, which frees space for exactly one more.
     b.serve_anyone(true);
     assert_eq!(bench.publish(&mut a, Route::Anyone, &[3; 10]), Verdict::Confirmed);
     assert_eq!(bench.publish(&mut a, Route::Anyone, &[4; 10]), Verdict::Failed);
@@ -352,7 +352,7 @@ fn combiner_waits_when_nobody_is_there_and_is_bounded() {
     let mut bench = Bench::new(BusConfig { combiner_bytes: 2 * (1 + OVERHEAD), prefetch: 1, ..BusConfig::default() });
     let mut a = bench.connect("a");
     let verdicts: Vec<_> = (0..4).map(|number| bench.publish(&mut a, Route::Combiner, &[number])).collect();
-    // One is held, two wait.
+    // The consumer prefetches one message and the queue holds two, so the fourth frame is rejected.
     assert_eq!(verdicts, [Verdict::Confirmed, Verdict::Confirmed, Verdict::Confirmed, Verdict::Failed]);
     drop(a);
     let mut b = bench.connect("b");
@@ -385,7 +385,7 @@ fn batches_are_bounded_in_number_and_bytes() {
     let Some(LinkEvent::Delivered(batch)) = b.try_next() else { panic!("messages wait") };
     assert_eq!(batch.len(), 2);
     assert_eq!(take(&mut b).len(), 1);
-    // One that is larger than a batch comes alone.
+    // A message that exceeds the batch size limit is delivered in a batch by itself.
     bench.publish(&mut a, one("b"), &vec![0; BATCH_BYTES_MAX * 2]);
     bench.publish(&mut a, one("b"), b"small");
     let Some(LinkEvent::Delivered(batch)) = b.try_next() else { panic!("messages wait") };
@@ -417,7 +417,7 @@ fn of_two_links_to_one_inbox_the_later_has_it() {
     assert_eq!(earlier.try_next(), None);
     earlier.publish(vec![Frame { id: 1, route: Route::Everyone, body: vec![1], ttl_ms: None }]);
     assert_eq!(bodies(&mut later), [b"1"]);
-    // The end of the earlier one is not the end of the inbox's use.
+    // Dropping the replaced connection must not start the inbox's expiry timer.
     drop(earlier);
     bench.clock.advance_ms(RETENTION_MS);
     assert_eq!(bench.publish(&mut a, one("b"), b"2"), Verdict::Confirmed);

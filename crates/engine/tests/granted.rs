@@ -1,4 +1,5 @@
-//! Replicas that are awake as long as a platform grants, and what a host hands in to them.
+//! Tests replicas whose awake periods are granted by the platform, as on AWS Lambda, and frames
+//! that the host passes in with `Replica::deliver`.
 
 mod guest;
 
@@ -13,9 +14,9 @@ use dayfly_engine::{
     ReplicaOptions, Runtime, SystemWorld,
 };
 
-/// Long enough for anything that is awaited, on a machine that does other things too.
+/// Timeout for expected events, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Longer than any test takes.
+/// A duration in milliseconds that no test reaches.
 const LONG_MS: u64 = 600_000;
 const PATH: &str = "/v1/data/pncounter/visits";
 
@@ -27,7 +28,7 @@ async fn start(bus: &Bus, name: &str, first: Grant) -> Replica {
     let lease = Lease::Granted { first, margin_ms: 100 };
     let options = ReplicaOptions { lease, ..ReplicaOptions::standing(config) };
     let replica = Replica::start(runtime, Arc::new(bus.clone()), SystemWorld, options).await.expect("it starts");
-    // The first period has begun once this is carried out.
+    // Repeating the grant waits until the first awake period has begun.
     assert!(replica.grant(first).await);
     replica
 }
@@ -49,7 +50,7 @@ async fn ask(replica: &Replica, method: &str, body: &str) -> Result<Response, In
 async fn phase(replica: &Replica, wanted: impl Fn(&Phase) -> bool) -> Phase {
     let mut report = replica.watch();
     let found = tokio::time::timeout(PATIENCE, report.wait_for(|report| wanted(&report.phase))).await;
-    found.expect("it comes in time").expect("the replica tells").phase.clone()
+    found.expect("it comes in time").expect("the report channel is open").phase.clone()
 }
 
 fn until(replica: &Replica) -> Option<u64> {
@@ -93,21 +94,22 @@ async fn quiet_ends_a_period_early_and_a_lasting_one_is_held() {
     phase(&a, |phase| *phase == Phase::Frozen).await;
     assert_eq!(a.report().unsettled, 0);
 
-    // What was granted without regard to quiet is kept, also if a shorter and quiet one follows.
+    // A fixed-length awake period is not shortened by a later grant that is shorter or ends when
+    // idle.
     let held = lasting(LONG_MS);
     assert!(a.grant(held).await);
     assert!(a.grant(Grant { until_ms: system_now_ms() + 1, quiet_ms: Some(1) }).await);
     assert!(a.quiet(PATIENCE).await);
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert_eq!(until(&a), Some(held.until_ms));
-    // The host may end it all the same.
+    // The host can still suspend the replica before the granted period ends.
     assert!(a.suspend().await);
     assert_eq!(a.report().phase, Phase::Frozen);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_host_hands_in_is_taken_in_and_answered_for() {
-    // What one replica told everyone, as another queue would hold it.
+    // Capture the broadcast frames of replica `a` in an extra inbox, to pass them to `b` directly.
     let bus = Bus::new(BusConfig::default());
     let tap = Attachment { name: "tap".to_owned(), retention_ms: LONG_MS };
     let mut link = bus.attach(tap).await.expect("it attaches");
@@ -127,9 +129,9 @@ async fn what_a_host_hands_in_is_taken_in_and_answered_for() {
     bodies.push(Bytes::from_static(b"no frame"));
     assert!(b.deliver(bodies.clone()).await);
     assert!(b.deliver(Vec::new()).await);
-    let read = ask(&b, "GET", "").await.expect("it answers");
+    let read = ask(&b, "GET", "").await.expect("the replica responds");
     assert!(String::from_utf8_lossy(&read.body).contains(r#""value":3"#));
-    // Frozen, it takes nothing.
+    // A frozen replica rejects delivered frames.
     assert!(b.suspend().await);
     assert!(!b.deliver(bodies).await);
 }
@@ -139,7 +141,7 @@ async fn a_write_that_is_not_confirmed_by_the_end_of_the_period_goes_out_in_the_
     let bus = Bus::new(BusConfig::default());
     let a = start(&bus, "a", lasting(LONG_MS)).await;
     bus.set_faults(Faults { fail: 1.0, ..Faults::default() });
-    let answer = ask(&a, "POST", r#"{"increment":1}"#).await.expect("it answers");
+    let answer = ask(&a, "POST", r#"{"increment":1}"#).await.expect("the replica responds");
     assert_eq!(answer.status, 503);
     assert!(a.suspend().await);
     bus.set_faults(Faults::default());

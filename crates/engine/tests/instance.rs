@@ -1,4 +1,5 @@
-//! Instances under guests that mean no good, and a thousand of them at once.
+//! Tests `Runtime` and `Instance`: isolation of misbehaving guests, precompiled artifacts, and
+//! memory use per instance.
 
 mod guest;
 
@@ -19,13 +20,14 @@ fn hostile() -> Instance {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
     let limits = Limits { instances: 16, memory_bytes: MEMORY_BYTES, call_ms: 300 };
     let runtime = RUNTIME.get_or_init(|| Runtime::new(&guest::hostile_component(), limits).expect("it compiles"));
-    let mut instance = runtime.instantiate(SystemWorld).expect("there is room");
+    let mut instance = runtime.instantiate(SystemWorld).expect("an instance slot is free");
     let started = instance.start(&guest::config("c", "a")).expect("it starts");
     assert_eq!(started.name, "");
     instance
 }
 
-/// The call failed for this reason, and the instance stays lost while others live.
+/// Asserts that `outcome` failed with `cause` and `detail`, that later calls to `instance` fail in
+/// the same way, and that other instances still work.
 fn lost<T: std::fmt::Debug>(instance: &mut Instance, outcome: Result<T, Lost>, cause: Cause, detail: &str) {
     let lost = outcome.expect_err("the guest is hostile");
     assert_eq!(lost.cause, cause, "{lost}");
@@ -37,7 +39,8 @@ fn lost<T: std::fmt::Debug>(instance: &mut Instance, outcome: Result<T, Lost>, c
 
 #[test]
 fn a_component_without_overlays_refuses_neighbours_and_goes_on() {
-    // It exports what the first components did.
+    // The hostile guest exports only the original interfaces, like a component from before
+    // overlays.
     let mut instance = hostile();
     let neighbours = ["b".to_owned()];
     let refused = instance.set_neighbours(&neighbours, 1_000).expect_err("it has no such function");
@@ -53,8 +56,9 @@ fn a_component_without_overlays_refuses_neighbours_and_goes_on() {
 fn writes_that_wait_for_others_go_out_when_the_host_says_so() {
     let limits = Limits { instances: 1, ..Limits::default() };
     let runtime = Runtime::new(&guest::replica_component(), limits).expect("it compiles");
-    // Time stands still, so nothing becomes due by itself.
-    let mut instance = runtime.instantiate(VirtualWorld::new(VirtualClock::at_ms(NOW_MS), 1)).expect("there is room");
+    // The virtual clock never advances, so no timer can send the write batch.
+    let mut instance =
+        runtime.instantiate(VirtualWorld::new(VirtualClock::at_ms(NOW_MS), 1)).expect("an instance slot is free");
     instance.start(&Config { bootstrap_ms: 0, ..guest::config("c", "a") }).expect("it starts");
     instance.wake(NOW_MS + 60_000).expect("it wakes");
     let mut write = || {
@@ -65,19 +69,19 @@ fn writes_that_wait_for_others_go_out_when_the_host_says_so() {
             headers: Vec::new(),
             body: br#"{"increment":1}"#.to_vec(),
         };
-        let response = instance.invoke(&request).expect("it answers");
+        let response = instance.invoke(&request).expect("the replica responds");
         (response.after.expect("it has written"), response.effects.frames)
     };
     let ids = |frames: &[Frame]| frames.iter().map(|frame| frame.id).collect::<Vec<_>>();
     let (first, frames) = write();
-    assert_eq!(ids(&frames), [first], "the first waits for nobody");
+    assert_eq!(ids(&frames), [first], "the first write is sent at once");
     let (second, frames) = write();
     assert_eq!(frames, []);
     assert_eq!(write(), (second, Vec::new()), "it shares the frame");
-    let mut send = || instance.send_burst().expect("it lives").expect("it has the function").frames;
+    let mut send = || instance.send_burst().expect("the replica is running").expect("it has the function").frames;
     assert_eq!(ids(&send()), [second]);
     assert_eq!(send(), []);
-    assert_eq!(hostile().send_burst(), Ok(None), "components of before have no such function");
+    assert_eq!(hostile().send_burst(), Ok(None), "older components have no such function");
 }
 
 #[test]
@@ -87,7 +91,8 @@ fn a_guest_that_loops_is_stopped() {
     let outcome = instance.tick();
     let took = began.elapsed();
     lost(&mut instance, outcome, Cause::Overran, "300 ms");
-    // Ten times the limit is what a call may have on a machine that does not run its thread.
+    // The limit counts CPU time. On a busy machine a call may take up to ten times as long in
+    // wall-clock time.
     assert!(took >= Duration::from_millis(290) && took < Duration::from_secs(4), "{took:?}");
 }
 
@@ -167,12 +172,12 @@ fn what_is_no_replica_is_refused() {
     );
 }
 
-/// A folder of this test's own, empty.
+/// Creates an empty temporary directory for the test `name`.
 fn folder(name: &str) -> PathBuf {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("artefact-{name}"));
     match fs::remove_dir_all(&folder) {
         Err(error) if error.kind() != ErrorKind::NotFound => panic!("{error}"),
-        _ => fs::create_dir_all(&folder).expect("a folder"),
+        _ => fs::create_dir_all(&folder).expect("the directory can be created"),
     }
     folder
 }
@@ -184,27 +189,29 @@ fn an_artefact_runs_as_its_component_does_and_only_where_memories_lie_alike() {
     let folder = folder("layout");
     let make = |limits| Runtime::precompile(&component, limits, Target::Host).expect("it compiles").write(&folder);
     make(limits).expect("it is written");
-    // The same layout: with other bounds, the bounds asked for hold.
+    // Limits that keep the memory layout can reuse the artifact, and the limits passed to `map` are
+    // the ones enforced.
     for limits in [limits, Limits { instances: 1, memory_bytes: 2 * MEMORY_BYTES, call_ms: 200 }] {
-        // SAFETY: it was made by `precompile` above.
+        // SAFETY: the artifact in this directory was written by `precompile` above.
         let runtime = unsafe { Runtime::map(&folder, limits) }.expect("it loads");
         assert_eq!(runtime.component_hash(), dayfly_engine::artefact::hash_hex(&component));
-        let mut instance = runtime.instantiate(SystemWorld).expect("there is room");
+        let mut instance = runtime.instantiate(SystemWorld).expect("an instance slot is free");
         assert!(instance.start(&guest::config("c", "a")).is_ok());
         let outcome = instance.wake(0);
         lost(&mut instance, outcome, Cause::OutOfMemory, &limits.memory_bytes.to_string());
     }
 
-    // So many that a slot is no larger than its memory: the code would have to check bounds, and does not.
+    // With this many instances, memory slots shrink to the memory limit. That requires bounds
+    // checks, which the artifact was compiled without.
     let other = Limits { instances: 100_000, ..limits };
-    // SAFETY: as above.
+    // SAFETY: the artifact in this directory was written by `precompile` above.
     let refused = unsafe { Runtime::map(&folder, other) }.expect_err("another layout");
     let RuntimeError::Artefact(reason) = refused else { panic!("{refused}") };
     assert!(reason.contains("slots of 16777216 bytes") && reason.contains("precompile it again"), "{reason}");
     make(other).expect("it is written");
-    // SAFETY: it was made by `precompile` a line above.
+    // SAFETY: the artifact in this directory was just rewritten by `precompile`.
     let runtime = unsafe { Runtime::map(&folder, other) }.expect("it loads");
-    let mut instance = runtime.instantiate(SystemWorld).expect("there is room");
+    let mut instance = runtime.instantiate(SystemWorld).expect("an instance slot is free");
     assert!(instance.start(&guest::config("c", "a")).is_ok());
     let outcome = instance.wake(0);
     lost(&mut instance, outcome, Cause::OutOfMemory, &MEMORY_BYTES.to_string());
@@ -216,9 +223,10 @@ fn an_artefact_names_the_processors_it_is_for_and_not_the_one_that_made_it() {
     let component = guest::hostile_component();
     let code = |target| Runtime::precompile(&component, limits, target).map(|artefact| artefact.code);
     let generic = code(Target::X86_64).expect("it compiles");
-    // Among other things, the file holds the settings of the compiler by their names.
+    // The artifact stores the compiler's target settings by name, so they can be found with a byte
+    // search.
     let names = |name: &str| generic.windows(name.len()).any(|window| window == name.as_bytes());
-    assert!(names("has_avx2") && names("x86_64"), "it tells no processor");
+    assert!(names("has_avx2") && names("x86_64"), "the artifact does not name its target");
 
     match code(Target::Arm64) {
         Ok(code) => assert_ne!(code, generic),
@@ -232,7 +240,7 @@ fn a_folder_without_an_artefact_is_refused_by_what_is_missing() {
     let limits = Limits { instances: 1, ..Limits::default() };
     let folder = folder("broken");
     let refusal = || {
-        // SAFETY: what stands there is no machine code, and does not become any.
+        // SAFETY: the directory never holds a valid artifact, so `map` fails before any code runs.
         match unsafe { Runtime::map(&folder, limits) } {
             Err(RuntimeError::Artefact(reason)) => reason,
             other => panic!("{other:?}"),
@@ -251,8 +259,8 @@ fn a_folder_without_an_artefact_is_refused_by_what_is_missing() {
 fn there_is_room_for_so_many_and_a_dead_one_makes_room() {
     let limits = Limits { instances: 2, memory_bytes: MEMORY_BYTES, call_ms: 300 };
     let runtime = Runtime::new(&guest::hostile_component(), limits).expect("it compiles");
-    let first = runtime.instantiate(SystemWorld).expect("there is room");
-    let _second = runtime.instantiate(SystemWorld).expect("there is room");
+    let first = runtime.instantiate(SystemWorld).expect("an instance slot is free");
+    let _second = runtime.instantiate(SystemWorld).expect("an instance slot is free");
     assert_eq!(runtime.instantiate(SystemWorld).expect_err("there is none").cause, Cause::NotStarted);
     drop(first);
     assert!(runtime.instantiate(SystemWorld).is_ok());
@@ -262,8 +270,9 @@ fn there_is_room_for_so_many_and_a_dead_one_makes_room() {
 fn the_replica_refuses_a_bad_configuration_and_takes_a_mended_one() {
     let limits = Limits { instances: 1, ..Limits::default() };
     let runtime = Runtime::new(&guest::replica_component(), limits).expect("it compiles");
-    let mut replica =
-        runtime.instantiate(VirtualWorld::new(VirtualClock::at_ms(1_700_000_000_000), 1)).expect("there is room");
+    let mut replica = runtime
+        .instantiate(VirtualWorld::new(VirtualClock::at_ms(1_700_000_000_000), 1))
+        .expect("an instance slot is free");
     let refused = replica.start(&guest::config("Not A Name", "a")).expect_err("no name");
     let CallError::Refused(reason) = refused else { panic!("{refused}") };
     assert!(reason.starts_with("cluster must be"), "{reason}");
@@ -271,10 +280,11 @@ fn the_replica_refuses_a_bad_configuration_and_takes_a_mended_one() {
     assert_eq!(mended.name, "a");
 }
 
-/// The memory that the process has in use, in bytes. Instances share the pages of their constants, which RSS counts once for each.
+/// Returns the proportional set size (PSS) of this process in bytes. RSS would count the constant
+/// pages that instances share once per instance.
 #[cfg(target_os = "linux")]
 fn resident_bytes() -> u64 {
-    let rollup = std::fs::read_to_string("/proc/self/smaps_rollup").expect("Linux tells");
+    let rollup = std::fs::read_to_string("/proc/self/smaps_rollup").expect("Linux provides smaps_rollup");
     let kib = rollup.lines().find_map(|line| line.strip_prefix("Pss:")?.strip_suffix("kB")?.trim().parse::<u64>().ok());
     kib.expect("a number of KiB") * 1024
 }
@@ -285,7 +295,8 @@ fn a_thousand_replicas_fit_a_small_process() {
     const REPLICAS: u32 = 1_000;
     const ALONE: &str = "DAYFLY_TEST_ALONE";
     if std::env::var_os(ALONE).is_none() {
-        // A process of its own: what is in use counts what the other tests do meanwhile.
+        // Rerun this test in a child process, so that concurrent tests do not affect the memory
+        // measurement.
         let program = std::env::current_exe().expect("it runs");
         let mut alone = std::process::Command::new(program);
         alone.args(["--exact", "a_thousand_replicas_fit_a_small_process", "--nocapture"]).env(ALONE, "1");
@@ -304,7 +315,7 @@ fn a_thousand_replicas_fit_a_small_process() {
     let began = Instant::now();
     let replicas: Vec<Instance> = (0..REPLICAS)
         .map(|index| {
-            let mut replica = runtime.instantiate(SystemWorld).expect("there is room");
+            let mut replica = runtime.instantiate(SystemWorld).expect("an instance slot is free");
             let name = format!("replica-{index}");
             let started = replica.start(&guest::config("c", &name)).expect("it starts");
             assert_eq!(started.name, name);
@@ -318,10 +329,10 @@ fn a_thousand_replicas_fit_a_small_process() {
     assert!(each < 64_000, "{each} bytes a replica");
 }
 
-/// A call of the contract, by its name.
+/// The name of a component export, and a function that calls it.
 type Step = (&'static str, fn(&mut Instance) -> Result<(), CallError>);
 
-/// Every call but `start`.
+/// The calls that require a started replica. The test adds `invoke` to them.
 const STEPS: [Step; 9] = [
     ("wake", |replica| Ok(replica.wake(NOW_MS + 1_000).map(drop)?)),
     ("tick", |replica| Ok(replica.tick().map(drop)?)),
@@ -332,7 +343,7 @@ const STEPS: [Step; 9] = [
     ("save", |replica| Ok(replica.save(0).map(drop)?)),
     ("replay", |replica| Ok(replica.replay(&[], true).map(drop)?)),
     ("load", |replica| match replica.load(&Part { key: "a".to_owned(), chunk: Vec::new() }) {
-        // An empty part is broken; to say so is an answer.
+        // The empty part is invalid, but rejecting it is a normal return and not a trap.
         Ok(_) | Err(CallError::Refused(_)) => Ok(()),
         Err(lost) => Err(lost),
     }),
@@ -356,7 +367,7 @@ fn a_call_before_the_start_or_a_second_start_traps_and_loses_that_instance_only(
     let runtime = Runtime::new(&guest::replica_component(), limits).expect("it compiles");
     let fresh = |seed| {
         let world = VirtualWorld::new(VirtualClock::at_ms(NOW_MS), seed);
-        runtime.instantiate(world).expect("there is room")
+        runtime.instantiate(world).expect("an instance slot is free")
     };
     let mut good = fresh(1);
     good.start(&guest::config("c", "good")).expect("it starts");
@@ -367,10 +378,10 @@ fn a_call_before_the_start_or_a_second_start_traps_and_loses_that_instance_only(
         let early = step(&mut replica).expect_err(name);
         assert!(matches!(&early, CallError::Lost(Lost { cause: Cause::Trapped, .. })), "{name}: {early}");
         assert!(replica.lost().is_some(), "{name}");
-        // It stays lost: a start mends nothing.
+        // A trapped instance cannot be recovered by calling `start`.
         assert_eq!(replica.start(&guest::config("c", "a")).expect_err(name), early, "{name}");
         assert_eq!(status(&mut good).expect("the other lives"), 200, "after {name}");
-        // After its start the same call is no trap.
+        // The same call succeeds on an instance that was started first.
         let mut replica = fresh(seed);
         replica.start(&guest::config("c", "a")).expect("it starts");
         assert_eq!(step(&mut replica), Ok(()), "{name}");
@@ -379,7 +390,7 @@ fn a_call_before_the_start_or_a_second_start_traps_and_loses_that_instance_only(
     let mut replica = fresh(100);
     let first = replica.start(&guest::config("Not A Name", "a")).expect_err("no name");
     assert!(matches!(first, CallError::Refused(_)), "{first}");
-    replica.start(&guest::config("c", "a")).expect("a refused start was none");
+    replica.start(&guest::config("c", "a")).expect("a rejected start can be retried");
     let second = replica.start(&guest::config("c", "a")).expect_err("it was started");
     assert!(matches!(&second, CallError::Lost(Lost { cause: Cause::Trapped, .. })), "{second}");
     assert!(status(&mut replica).is_err());

@@ -1,5 +1,6 @@
-//! Valid requests near every stated limit, against the real component with a nearly full store and
-//! the memory limit that hosts give it. Each gets a result or a clear error, and none traps.
+//! Sends valid requests near every documented limit to the real component, with a nearly full store
+//! and the memory limit that hosts use. Each request must return a result or a clear error, and
+//! none may trap.
 
 mod guest;
 
@@ -13,13 +14,13 @@ const PAYLOAD_BYTES: usize = 65_000;
 struct Client {
     instance: Instance,
     random: u64,
-    /// Makes each element, field and key new.
+    /// Counter that makes every generated element, field and key unique.
     serial: u64,
 }
 
 impl Client {
     fn start(runtime: &Runtime, store_bytes: u64, seed: u64) -> Self {
-        let mut instance = runtime.instantiate(SystemWorld).expect("there is room");
+        let mut instance = runtime.instantiate(SystemWorld).expect("an instance slot is free");
         instance.start(&Config { store_bytes, bootstrap_ms: 0, burst_ms: 0, ..guest::config("c", "a") }).unwrap();
         instance.wake(u64::MAX).unwrap();
         Self { instance, random: seed, serial: 0 }
@@ -53,7 +54,8 @@ impl Client {
         response.status
     }
 
-    /// Adds to the store in one of several shapes.
+    /// Sends a write that grows the store, and returns its status. `shape` selects large set
+    /// elements, many small set elements, map fields or registers.
     fn grow(&mut self, shape: u64) -> u16 {
         let (path, body) = match shape {
             0 => ("orset/large".to_owned(), json!({"add": [self.name(PAYLOAD_BYTES)]})),

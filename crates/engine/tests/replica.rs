@@ -1,4 +1,4 @@
-//! Running replicas on a bus: written to, frozen, cut off, killed.
+//! Tests `Replica` on the in-process bus: writes, freezes, broken connections and kills.
 
 mod guest;
 
@@ -13,7 +13,7 @@ use dayfly_engine::{
     LinkEvent, LogReader, MemoryVault, Phase, Replica, ReplicaOptions, Runtime, StartError, SystemWorld,
 };
 
-/// Long enough for anything that is awaited, on a machine that does other things too.
+/// Timeout for expected events, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 fn runtime() -> Runtime {
@@ -22,7 +22,7 @@ fn runtime() -> Runtime {
     RUNTIME.get_or_init(|| Runtime::new(&guest::replica_component(), limits).expect("it compiles")).clone()
 }
 
-/// A bus, and the options of the replicas on it.
+/// An in-process bus and the options for the replicas that a test starts on it.
 struct Cluster {
     bus: Bus,
     options: ReplicaOptions,
@@ -51,7 +51,7 @@ impl Cluster {
     async fn start_on(&self, broker: Arc<dyn Broker>, name: &str) -> Result<Replica, StartError> {
         let mut options = self.options.clone();
         options.config.name = Some(name.to_owned());
-        // The first is the founder.
+        // Replica `a` creates the cluster, so it has no peer to bootstrap from.
         options.config.bootstrap_ms = if name == "a" { 0 } else { 1_000 };
         Replica::start(&runtime(), broker, SystemWorld, options).await
     }
@@ -67,11 +67,11 @@ async fn a_write_waits_for_others_only_while_an_earlier_one_is_under_way() {
             assert_eq!(increment(&replica).await.status, 200);
         }
     };
-    // They would take a minute if each waited.
+    // If each write waited for the 1 s batching delay, the 60 writes would exceed the timeout.
     tokio::time::timeout(PATIENCE, writes).await.expect("none waits");
 }
 
-/// A broker that takes everything and never says so.
+/// A broker that publishes every frame but drops all confirms.
 struct Silent(Bus);
 
 struct SilentLink(Box<dyn Link>);
@@ -138,7 +138,7 @@ fn request(method: &str, path: &str, body: &str) -> Request {
 }
 
 async fn call(replica: &Replica, method: &str, path: &str, body: &str) -> Response {
-    replica.invoke(request(method, path, body)).await.expect("it answers")
+    replica.invoke(request(method, path, body)).await.expect("the replica responds")
 }
 
 async fn increment(replica: &Replica) -> Response {
@@ -149,7 +149,7 @@ fn text(response: &Response) -> String {
     String::from_utf8_lossy(&response.body).into_owned()
 }
 
-/// Waits until a replica answers with this text somewhere in the body.
+/// Polls `GET path` until the response body contains `wanted`.
 async fn shows(replica: &Replica, path: &str, wanted: &str) {
     let began = Instant::now();
     loop {
@@ -166,7 +166,7 @@ async fn shows(replica: &Replica, path: &str, wanted: &str) {
 async fn phase(replica: &Replica, wanted: impl Fn(&Phase) -> bool) -> Phase {
     let mut report = replica.watch();
     let found = tokio::time::timeout(PATIENCE, report.wait_for(|report| wanted(&report.phase))).await;
-    found.expect("it comes in time").expect("the replica tells").phase.clone()
+    found.expect("it comes in time").expect("the report channel is open").phase.clone()
 }
 
 const VISITS: &str = "/v1/data/pncounter/visits";
@@ -206,7 +206,7 @@ async fn a_write_that_the_broker_does_not_confirm_is_answered_so() {
     assert_eq!(response.status, 503);
     assert!(text(&response).contains(r#""code":"unconfirmed""#), "{}", text(&response));
     assert!(response.headers.contains(&("dayfly-replica".to_owned(), "a".to_owned())));
-    // It is applied all the same, and reads need no broker.
+    // The unconfirmed write is still applied locally, and reads do not need the broker.
     shows(&a, VISITS, r#""value":2"#).await;
 
     cluster.options.confirm = Confirm::Local;
@@ -226,7 +226,7 @@ async fn a_broker_that_says_nothing_is_waited_for_no_longer_than_told() {
     let response = increment(&a).await;
     assert!(response.status == 503 && text(&response).contains("unconfirmed"), "{}", text(&response));
     assert!(began.elapsed() >= Duration::from_millis(300), "{:?}", began.elapsed());
-    // It freezes all the same.
+    // Missing confirms must not prevent the replica from freezing.
     assert!(a.suspend().await);
     assert_eq!(a.report().phase, Phase::Frozen);
 }
@@ -235,21 +235,21 @@ async fn a_broker_that_says_nothing_is_waited_for_no_longer_than_told() {
 async fn who_has_the_whole_database_says_so_until_it_is_frozen() {
     let cluster = Cluster::new();
     let a = cluster.start_on(Arc::new(Silent(cluster.bus.clone())), "a").await.expect("it starts");
-    a.watch().wait_for(|report| report.complete).await.expect("it founds the cluster");
+    a.watch().wait_for(|report| report.complete).await.expect("the first replica becomes complete");
     let freezing = tokio::spawn({
         let a = a.clone();
         async move { a.suspend_within(Duration::from_millis(300)).await }
     });
-    // The broker says nothing, so the freeze takes its time.
+    // Without confirms the freeze runs until its timeout, which leaves time to sample the report.
     let mut looks = 0;
     while let report = a.report()
         && matches!(report.phase, Phase::Awake { .. })
     {
-        assert!(report.complete, "whoever keeps the last complete replica alive would give it up");
+        assert!(report.complete, "the host relies on this flag to protect the last complete replica");
         looks += 1;
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert!(freezing.await.expect("it does not panic") && looks > 10, "{looks} looks");
+    assert!(freezing.await.expect("it does not panic") && looks > 10, "{looks} samples");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -267,7 +267,7 @@ async fn a_frozen_replica_does_nothing_and_catches_up_when_it_wakes() {
     let waiting = cluster.bus.inbox_load("b").expect("its inbox is there").0;
     assert!(waiting >= 5, "{waiting} messages wait");
     assert_eq!(b.report().phase, Phase::Frozen);
-    // The first answer after the thaw knows what waited.
+    // The first response after waking already includes the writes that were queued in the inbox.
     let response = call(&b, "GET", VISITS, "").await;
     assert!(text(&response).contains(r#""value":5"#), "{}", text(&response));
     assert_eq!(b.report().wakes, wakes + 1);
@@ -282,12 +282,12 @@ async fn an_invoked_replica_is_awake_for_its_time_or_until_it_is_quiet() {
     let began = Instant::now();
     assert_eq!(increment(&a).await.status, 200);
     let Phase::Awake { until_ms } = phase(&a, |phase| matches!(phase, Phase::Awake { .. })).await else {
-        unreachable!("it is what was waited for")
+        unreachable!("the predicate matched this phase")
     };
-    // Looking at it does not keep it awake.
+    // `peek` does not extend the awake period.
     assert_eq!(a.peek(request("GET", VISITS, "")).await.expect("it is awake").status, 200);
     phase(&a, |phase| *phase == Phase::Frozen).await;
-    assert!(system_now_ms() <= until_ms, "it keeps what it announced");
+    assert!(system_now_ms() <= until_ms, "the replica freezes within its announced awake period");
     assert!(began.elapsed() >= Duration::from_millis(900), "{:?}", began.elapsed());
     assert_eq!(a.peek(request("GET", VISITS, "")).await, None);
     assert_eq!(a.report().phase, Phase::Frozen);
@@ -318,7 +318,7 @@ async fn a_killed_replica_ends_at_once_and_its_callers_are_told() {
     let (a, b) = (cluster.start("a").await, cluster.start("b").await);
     shows(&b, "/v1/status", r#""complete":true"#).await;
     assert_eq!(increment(&a).await.status, 200);
-    // Its broker answers nothing, so the write below is in doubt when the replica dies.
+    // This replica never receives confirms, so the write below is still pending when it is killed.
     let slow = cluster.start_on(Arc::new(Silent(cluster.bus.clone())), "slow").await.expect("it starts");
     let in_doubt = {
         let slow = slow.clone();
@@ -326,14 +326,15 @@ async fn a_killed_replica_ends_at_once_and_its_callers_are_told() {
     };
     let mut report = slow.watch();
     let taken = tokio::time::timeout(PATIENCE, report.wait_for(|report| report.invocations == 1)).await;
-    drop(taken.expect("it takes the request in time").expect("it lives"));
+    drop(taken.expect("it takes the request in time").expect("the replica is running"));
     slow.kill();
     assert_eq!(in_doubt.await.expect("it ends"), Err(InvokeError::InDoubt));
     assert_eq!(slow.ended().await, Ended::Killed);
     assert_eq!(slow.invoke(request("GET", VISITS, "")).await, Err(InvokeError::NotTaken));
     assert!(!slow.wake(system_now_ms() + 1_000).await);
     assert!(!slow.leave().await);
-    // The database lives, and the frame had been sent.
+    // The other replicas keep working. The in-doubt write was published before the kill, so it
+    // counts too.
     assert_eq!(increment(&b).await.status, 200);
     shows(&a, VISITS, r#""value":3"#).await;
 }
@@ -394,7 +395,8 @@ async fn stored_state_is_handed_in_at_the_start_and_after_too_long_a_freeze() {
     phase(&a, |phase| *phase == Phase::Frozen).await;
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     assert_eq!(cluster.bus.inbox_load("a"), None);
-    // It starts anew: its memory is forgotten, its vault is not, and its inbox is there again.
+    // The freeze exceeded the retention, so the replica discards its state, reloads its checkpoint
+    // and recreates its inbox.
     let response = call(&a, "GET", VISITS, "").await;
     assert!(text(&response).contains(r#""value":1"#), "{}", text(&response));
     assert!(cluster.bus.inbox_load("a").is_some());
@@ -416,12 +418,12 @@ async fn faults_of_the_broker_are_healed() {
     let mut written = 0;
     for round in 0..60 {
         let response = increment(&replicas[round % 3]).await;
-        // An unconfirmed write is applied too.
+        // Unconfirmed writes are applied too, so they count towards the expected total.
         assert!(response.status == 200 || text(&response).contains("unconfirmed"), "{}", text(&response));
         written += 1;
     }
     cluster.bus.set_faults(Faults::default());
-    // One more write tells everyone that something is amiss.
+    // One more write lets every replica detect the frames that it missed and start repair.
     assert_eq!(increment(&replicas[0]).await.status, 200);
     written += 1;
     for replica in &replicas {
@@ -448,7 +450,7 @@ async fn a_guest_that_hangs_or_traps_ends_its_replica_and_nothing_else() {
         let options = ReplicaOptions { lease, ..cluster.options.clone() };
         Replica::start(&hostile, broker, SystemWorld, options)
     };
-    // It swells as soon as it is woken.
+    // The hostile guest exhausts its memory in `wake`.
     let swelling = start(Lease::Standing { lease_ms: 1_000 }).await.expect("it starts");
     let Ended::Lost(lost) = swelling.ended().await else { panic!("{swelling:?}") };
     assert_eq!(lost.cause, Cause::OutOfMemory);

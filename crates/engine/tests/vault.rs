@@ -1,4 +1,5 @@
-//! Stored state in a folder: written through crashes, found broken, fought over, and used by replicas.
+//! Tests `DirectoryStore`, the checkpoint store on the file system: crash safety, corrupt files,
+//! locking, and its use by replicas.
 
 mod guest;
 
@@ -18,13 +19,15 @@ use dayfly_engine::{
     Vault, VaultError,
 };
 
-/// Long enough for anything that is awaited, on a machine that does other things too.
+/// Timeout for expected events, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Tells the process that saves until it is killed where to.
+/// Environment variable that passes the checkpoint directory to the child process
+/// `saves_until_it_is_killed`.
 const FOLDER: &str = "DAYFLY_TEST_VAULT";
 const VISITS: &str = "/v1/data/pncounter/visits";
 
-/// A folder of this test's own, that is not there yet.
+/// Returns a temporary path for the test `name`, after removing anything that an earlier run left
+/// there.
 fn folder(name: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("vault-{name}"));
     if path.exists() {
@@ -38,7 +41,7 @@ fn part(key: &str, chunk: &[u8]) -> Part {
 }
 
 fn names(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).expect("the folder is there");
+    let entries = fs::read_dir(folder).expect("the directory exists");
     let mut names: Vec<String> =
         entries.map(|entry| entry.expect("it can be read").file_name().to_string_lossy().into_owned()).collect();
     names.sort();
@@ -91,10 +94,10 @@ async fn a_part_of_which_any_byte_has_changed_stays_as_it_is_and_is_taken_in_whe
     }
     vault.load().await.expect("it loads");
     vault.store(vec![part("bad", b"newer")]).await.expect("it stores beside it");
-    fs::write(&path, &written).expect("it can be mended");
+    fs::write(&path, &written).expect("the file can be restored");
     let loaded = vault.load().await.expect("it loads");
     assert_eq!(loaded.parts, [part("bad", b"newer"), part("bad", b"a chunk"), part("good", b"sound")]);
-    // What comes of both takes the place of both.
+    // Both files of the key were loaded, so storing their join replaces both.
     vault.store(vec![part("bad", b"joined")]).await.expect("it stores");
     assert_eq!(names(&folder), ["bad.part", "good.part", "lock"]);
     assert_eq!(vault.load().await.expect("it loads").parts, [part("bad", b"joined"), part("good", b"sound")]);
@@ -122,7 +125,7 @@ async fn what_stands_is_not_written_again_and_what_others_left_is_moved() {
         parts.map(|name| fs::metadata(folder.join(name)).expect("it is there").ino()).collect()
     };
     let (own, other) = (folder("own"), folder("other"));
-    // More than are flushed one by one.
+    // Use enough parts that they are synced to disk together instead of one by one.
     let parts: Vec<Part> = (0..2_000).map(|number| part(&format!("p{number}"), &[number as u8; 100])).collect();
     let left = DirectoryVault::open(&other).expect("it opens");
     left.store(parts.clone()).await.expect("it stores");
@@ -132,7 +135,7 @@ async fn what_stands_is_not_written_again_and_what_others_left_is_moved() {
     assert_eq!(inodes(&other), written, "nothing is new");
 
     let vault = DirectoryVault::open(&own).expect("it opens");
-    // One that nobody has read stays, and its folder with it.
+    // A file that was never loaded must not be deleted, so its directory remains too.
     fs::write(other.join("unread.part"), b"").expect("it can be written");
     let removed = vault.store_all(parts.clone(), vec![left]).await.expect("it stores");
     assert_eq!(removed, []);
@@ -174,22 +177,23 @@ async fn what_cannot_be_opened_or_written_is_named() {
     let folder = folder("unwritable");
     let vault = DirectoryVault::open(&folder).expect("it opens");
     fs::remove_dir_all(&folder).expect("it can be removed");
-    let error = vault.store(vec![part("a", b"lost")]).await.expect_err("there is no folder");
+    let error = vault.store(vec![part("a", b"lost")]).await.expect_err("the directory is missing");
     assert!(error.to_string().contains(folder.to_str().expect("it is text")), "{error}");
-    let again = vault.store(vec![part("b", b"lost")]).await.expect_err("there is no folder");
-    assert_eq!(again, error, "the same reason has the same words");
-    fs::write(&folder, b"no folder").expect("it can be written");
+    let again = vault.store(vec![part("b", b"lost")]).await.expect_err("the directory is missing");
+    assert_eq!(again, error, "the same cause produces the same error");
+    fs::write(&folder, b"not a directory").expect("it can be written");
     let error = DirectoryVault::open(&folder).expect_err("it is a file");
     assert!(error.to_string().contains(folder.to_str().expect("it is text")), "{error}");
     fs::remove_file(&folder).expect("it can be removed");
 }
 
-/// Versions are told apart by their bytes, all of which have to be there.
+/// Returns a chunk that repeats `version`, so that a partial or mixed write can be detected.
 fn chunk(version: u64) -> Vec<u8> {
     version.to_le_bytes().repeat(4_000)
 }
 
-/// So many that some are flushed one by one and others together.
+/// Number of parts per save, chosen so that some are synced to disk individually and others
+/// together.
 const KEYS: usize = 24;
 
 fn parts(version: u64) -> Vec<Part> {
@@ -214,17 +218,17 @@ fn saves_until_it_is_killed() {
         for version in first.. {
             vault.store(parts(version)).await.expect("it stores");
             println!("stored {version}");
-            std::io::stdout().flush().expect("somebody listens");
+            std::io::stdout().flush().expect("the parent reads stdout");
         }
     });
 }
 
-/// Ends with its test, however that ends.
+/// A child process that is killed on drop, so that it cannot outlive a failed test.
 struct Saver(Child);
 
 impl Drop for Saver {
     fn drop(&mut self) {
-        // It may have ended; either way it is gone afterwards.
+        // The child may already have exited, so errors are ignored.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -260,7 +264,7 @@ async fn whenever_it_is_killed_what_was_stored_is_there_and_nobody_else_has_the_
         assert_eq!(loaded.broken, [], "round {round}");
         let found: Vec<u64> = loaded.parts.iter().map(version).collect();
         assert_eq!(found.len(), KEYS, "round {round}");
-        // The version after it may have got there, in part or in full, without our being told.
+        // The child may have stored the next version before it could print that version's number.
         assert!((stored..=stored + 1).contains(&found[0]), "{found:?} of {stored}");
         assert!(found.iter().all(|version| *version == found[0]), "parts that were saved apart: {found:?}");
         let whole = names(&folder).iter().filter(|name| name.ends_with(".part")).count();
@@ -284,7 +288,7 @@ async fn call(replica: &Replica, method: &str, body: &str) -> String {
         body: body.as_bytes().to_vec(),
     };
     let answer = tokio::time::timeout(PATIENCE, replica.invoke(request)).await;
-    let response = answer.expect("it answers in time").expect("it answers");
+    let response = answer.expect("the replica responds in time").expect("the replica responds");
     format!("{} {}", response.status, String::from_utf8_lossy(&response.body))
 }
 
@@ -308,22 +312,23 @@ async fn a_standing_replica_saves_without_being_told_and_outlives_its_cluster() 
     }
     a.kill();
     a.ended().await;
-    // Nobody else is there to hand it the database.
+    // The new replica has no peers, so the value can only come from the checkpoint.
     let again = start(&vault).await;
     assert!(call(&again, "GET", "").await.contains(r#""value":7"#));
     assert_eq!(again.report().vault_errors, 0);
 
-    // Without its folder it goes on, and counts.
+    // When its directory disappears, the replica keeps serving requests and counts the failed
+    // saves.
     fs::remove_dir_all(&folder).expect("it can be removed");
     assert!(call(&again, "POST", r#"{"increment":1}"#).await.starts_with("200"));
     let mut report = again.watch();
     let counted = tokio::time::timeout(PATIENCE, report.wait_for(|report| report.vault_errors >= 2)).await;
-    let told = counted.expect("it tries again in time").expect("it lives").vault_error.clone();
+    let told = counted.expect("it tries again in time").expect("the replica is running").vault_error.clone();
     assert!(told.as_ref().is_some_and(|told| told.contains("vault-standing")), "{told:?}");
     assert!(call(&again, "GET", "").await.contains(r#""value":8"#));
 }
 
-/// A vault that fails as often as it is to.
+/// A checkpoint store whose next `failures_left` saves fail.
 #[derive(Default)]
 struct Failing {
     memory: MemoryVault,
@@ -344,7 +349,7 @@ impl Vault for Failing {
     }
 }
 
-/// A vault that is slow to load.
+/// A checkpoint store that takes one second to load.
 struct Slow;
 
 impl Vault for Slow {
@@ -366,7 +371,8 @@ async fn while_stored_state_is_loaded_the_component_is_called() {
     let options = ReplicaOptions { vault: Some(Arc::new(Slow)), ..ReplicaOptions::standing(guest::config("c", "a")) };
     let bus = Arc::new(Bus::new(BusConfig::default()));
     let replica = Replica::start(&runtime.expect("it compiles"), bus, SystemWorld, options).await.expect("it starts");
-    // 200 and the number of those calls; 2,000 more, if it has looked for a log meanwhile.
+    // The guest's status is 200 plus the number of empty `replay` calls, plus 2,000 if it has
+    // reached the end of the broker log.
     let answer = call(&replica, "GET", "").await;
     let status: u32 = answer.split(' ').next().and_then(|status| status.parse().ok()).expect("a status");
     assert!((1..=10).contains(&(status % 2_000 - 200)), "{answer}");
@@ -386,11 +392,11 @@ async fn while_nothing_can_be_stored_it_says_why_and_tries_less_and_less_often()
     assert!(call(&replica, "POST", r#"{"increment":1}"#).await.starts_with("200"));
     let mut report = replica.watch();
     let failed = tokio::time::timeout(PATIENCE, report.wait_for(|report| report.stored.is_some())).await;
-    let outcome = failed.expect("it fails in time").expect("it lives").stored.clone();
+    let outcome = failed.expect("it fails in time").expect("the replica is running").stored.clone();
     assert_eq!(outcome, Some(Err(VaultError("the disk is full".to_owned()))));
     let stored = tokio::time::timeout(PATIENCE, report.wait_for(|report| report.stored == Some(Ok(())))).await;
-    assert_eq!(stored.expect("it is stored in time").expect("it lives").vault_errors, 2);
-    // A second after the first failure and two after the next.
+    assert_eq!(stored.expect("it is stored in time").expect("the replica is running").vault_errors, 2);
+    // The backoff is 1 s after the first failure and 2 s after the second.
     assert!(began.elapsed() >= Duration::from_secs(3), "{:?}", began.elapsed());
     assert_eq!(vault.memory.load().await.expect("it loads").parts.len(), 1);
 }

@@ -1,4 +1,5 @@
-//! Sharing, freshness and cleanup of watched reads, on a real replica.
+//! Tests that watches on a real replica share responses, see their own writes, and free their
+//! responses when the last subscriber leaves.
 
 mod guest;
 
@@ -26,7 +27,7 @@ fn request(method: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Re
     Request { method: method.into(), path: path.into(), query: String::new(), headers, body: body.into() }
 }
 
-/// Returns the session token of the write.
+/// Posts `operation` to `path` and returns the session token of the write.
 async fn write(replica: &Replica, path: &str, operation: &str) -> String {
     let response = replica.invoke(request("POST", path, &[], operation)).await.expect("it runs");
     response.headers.into_iter().find(|(name, _)| name == "dayfly-context").expect("the write succeeds").1
@@ -70,7 +71,7 @@ async fn a_stream_that_joins_a_paced_read_sees_its_own_write_first() {
     const PATH: &str = "/v1/data/lwwregister/latest";
     let (replica, mut streams) = (start().await, Vec::new());
     let token = increment(&replica, OTHER).await;
-    // Each subscriber lengthens the pause between two responses.
+    // Many subscribers make the engine throttle re-evaluations of this watch.
     for _ in 0..3_000 {
         streams.push(stream(&replica, PATH, &token).await);
     }

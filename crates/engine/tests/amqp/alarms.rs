@@ -1,4 +1,4 @@
-//! A broker that is short of memory and takes no messages.
+//! Tests broker connections during a RabbitMQ memory alarm, which blocks all publishers.
 
 use std::time::Duration;
 
@@ -9,7 +9,8 @@ use tokio::time::timeout;
 
 use crate::rig::{A_WHILE, BROKER, Cluster, PATIENCE, Peer, control, one};
 
-/// Ends the alarm, however the test ends.
+/// A RabbitMQ memory alarm. Dropping it clears the alarm, so a failed test does not leave the
+/// broker blocked.
 struct Alarm;
 
 impl Alarm {
@@ -28,7 +29,7 @@ impl Alarm {
 impl Drop for Alarm {
     fn drop(&mut self) {
         let program = crate::rig::told("DAYFLY_TEST_RABBITMQ");
-        // The test has failed already.
+        // `drop` only runs if the test has already failed, so an error here is ignored.
         let _ = std::process::Command::new(program).args(["set_vm_memory_high_watermark", "0.4"]).output();
     }
 }
@@ -37,12 +38,13 @@ fn frame(id: u64, route: Route, body: &[u8]) -> Frame {
     Frame { id, route, body: body.to_vec(), ttl_ms: None }
 }
 
-/// Publishes by the link itself, and waits until the broker has said that it takes nothing.
+/// Publishes `frame` without waiting for its outcome, then waits until the broker reports that
+/// publishing is blocked.
 async fn publish_in_vain(peer: &mut Peer, frame: Frame) {
     peer.link.publish(vec![frame]);
     let began = std::time::Instant::now();
     while peer.link.blocked().is_none() {
-        assert!(began.elapsed() < PATIENCE, "the broker does not say that it takes nothing");
+        assert!(began.elapsed() < PATIENCE, "the broker did not report the connection as blocked");
         let event = timeout(Duration::from_millis(20), peer.link.next()).await;
         assert!(event.is_err(), "{event:?}");
     }
@@ -61,16 +63,16 @@ async fn what_is_published_during_an_alarm_is_confirmed_once_it_has_ended() {
     let alarm = Alarm::raise().await;
     publish_in_vain(&mut a, frame(100, one("a"), b"meanwhile")).await;
     assert!(a.link.blocked().is_some_and(|reason| reason.contains("memory")), "{:?}", a.link.blocked());
-    // It is not taken for dead, though it can give no sign of life.
+    // A blocked connection cannot respond to a liveness check, but must not be reported as broken.
     a.link.probe().await;
     let event = timeout(A_WHILE, a.link.next()).await;
     assert!(event.is_err(), "{event:?}");
-    // Others attach all the same, also one who takes over an inbox, and so does one after it.
+    // New replicas can still attach during the alarm, and can detach and reattach to their inbox.
     let mut b = timeout(PATIENCE, cluster.attach("b")).await.expect("in time");
     publish_in_vain(&mut b, frame(200, one("a"), b"from b")).await;
     timeout(PATIENCE, b.link.detach()).await.expect("in time");
     let b = timeout(PATIENCE, cluster.attach("b")).await.expect("in time");
-    // The log cannot be read, which is said at once.
+    // Reading the broker log or inspecting the broker fails with an error instead of hanging.
     let log = timeout(PATIENCE, dayfly_engine::Broker::read_log(&cluster.broker)).await.expect("in time");
     assert!(matches!(log.err(), Some(BrokerError::Unreachable(reason)) if reason.contains("memory")));
     let looked = timeout(PATIENCE, dayfly_engine::amqp::inspect(&cluster.config)).await.expect("in time");
@@ -86,7 +88,7 @@ async fn what_is_published_during_an_alarm_is_confirmed_once_it_has_ended() {
     cluster.purge(&["a", "b"]).await;
 }
 
-/// What is acknowledged is what gives the broker room again.
+/// Acknowledgements free the broker's memory, so they must get through while publishing is blocked.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn who_publishes_in_vain_acknowledges_all_the_same() {
@@ -101,7 +103,8 @@ async fn who_publishes_in_vain_acknowledges_all_the_same() {
     let alarm = Alarm::raise().await;
     publish_in_vain(&mut a, frame(100, one("b"), b"in vain")).await;
     a.acknowledge(&first);
-    // The broker sends more only once it has heard of that.
+    // The prefetch window was full, so these messages arrive only if the broker received the
+    // acknowledgements.
     a.take(MORE).await;
     alarm.end().await;
     cluster.purge(&["a", "b"]).await;

@@ -1,4 +1,5 @@
-//! The life of an inbox: it outlives links, has a bound, expires, and belongs to the latest link.
+//! Tests the inbox lifecycle on RabbitMQ. An inbox outlives its connections, has a size limit,
+//! expires when unused, and is consumed by the most recent connection.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,8 @@ async fn an_inbox_keeps_what_comes_while_nobody_is_attached() {
     assert_eq!(a.publish(one("b"), b"2").await, Verdict::Confirmed);
     let mut b = cluster.attach("b").await;
     assert_eq!(b.link.backlog(), 2);
-    // What waited is there at once: a replica that wakes drains its inbox without waiting.
+    // The backlog is available as soon as `attach` returns, so a waking replica can drain its inbox
+    // without waiting.
     assert!(b.link.try_next().is_some());
     cluster.purge(&["a", "b"]).await;
 }
@@ -87,13 +89,13 @@ async fn an_inbox_vanishes_when_unused_for_the_retention() {
     let cluster = Cluster::new("expiry").await;
     let mut a = cluster.attach("a").await;
     let b = cluster.attach_for("b", 1_000).await;
-    // As long as it is consumed it stays.
+    // An inbox with a consumer does not expire, even after twice the retention.
     sleep(Duration::from_millis(2_000)).await;
     assert_eq!(a.publish(one("b"), b"here").await, Verdict::Confirmed);
     b.link.detach().await;
     let began = Instant::now();
     while a.publish(one("b"), b"?").await != Verdict::Unroutable {
-        assert!(began.elapsed() < PATIENCE, "it does not vanish");
+        assert!(began.elapsed() < PATIENCE, "the inbox did not expire");
         sleep(Duration::from_millis(100)).await;
     }
     assert!(began.elapsed() >= Duration::from_millis(900), "{:?}", began.elapsed());
@@ -108,11 +110,12 @@ async fn the_later_of_two_links_has_the_inbox() {
     let cluster = Cluster::new("take-over").await;
     let mut a = cluster.attach("a").await;
     let mut earlier = cluster.attach("b").await;
-    // It holds something, which the later one gets.
+    // The first connection leaves a message unacknowledged, which must be redelivered to the
+    // second.
     assert_eq!(a.publish(one("b"), b"held").await, Verdict::Confirmed);
     assert_eq!(earlier.take(1).await.len(), 1);
     let taking = tokio::spawn({
-        let other = dayfly_engine::AmqpBroker::new(cluster.config.clone()).expect("it holds");
+        let other = dayfly_engine::AmqpBroker::new(cluster.config.clone()).expect("the configuration is valid");
         async move {
             let attachment = dayfly_engine::Attachment { name: "b".to_owned(), retention_ms: crate::rig::RETENTION_MS };
             dayfly_engine::Broker::attach(&other, attachment).await
@@ -138,7 +141,7 @@ async fn an_earlier_link_that_does_not_listen_gets_nothing_more() {
         assert_eq!(a.publish(one("b"), &[number]).await, Verdict::Confirmed);
     }
     assert_eq!(later.bodies(20).await, (0..20).map(|number| vec![number]).collect::<Vec<_>>());
-    // It thaws, and reads what it was told.
+    // When the frozen connection is polled again, it finds that its inbox was taken over.
     assert_eq!(frozen.broken().await, BrokerError::TakenOver);
     cluster.purge(&["a", "b"]).await;
 }

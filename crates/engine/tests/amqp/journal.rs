@@ -1,4 +1,5 @@
-//! The log: what everyone was sent, and what was sent to it alone.
+//! Tests the broker log, a RabbitMQ stream of all frames published to `Route::Everyone` or
+//! `Route::Log`.
 
 use dayfly_engine::broker::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX};
 use dayfly_engine::contract::{Route, Verdict};
@@ -8,11 +9,12 @@ use crate::rig::{Cluster, one};
 
 const LOG_BYTES: u64 = 64 << 20;
 
-/// The whole log. Each batch is within its bounds.
+/// Returns all message bodies in the broker log, and checks that each batch is within the size
+/// limits.
 async fn read(cluster: &Cluster) -> Vec<Vec<u8>> {
     let mut reader = cluster.broker.read_log().await.expect("it opens");
     let mut all = Vec::new();
-    while let Some(batch) = reader.next().await.expect("it reads on") {
+    while let Some(batch) = reader.next().await.expect("the next batch is readable") {
         let bytes: usize = batch.iter().map(|body| body.len()).sum();
         assert!(!batch.is_empty() && batch.len() <= BATCH_MESSAGES_MAX);
         assert!(batch.len() == 1 || bytes <= BATCH_BYTES_MAX, "{bytes}");
@@ -57,7 +59,7 @@ async fn the_log_is_read_in_order_to_its_end_and_again() {
         assert_eq!(found.len(), wanted.len());
         assert!(found == wanted, "the log is in the order of publishing");
     }
-    // It outlives all replicas.
+    // The log remains after the last replica has left.
     a.link.retire().await;
     assert!(read(&cluster).await == wanted);
     cluster.purge(&[]).await;

@@ -1,5 +1,7 @@
-//! The broker over AMQP, on a real RabbitMQ: each route, bound and failure. `cargo xtask test` runs one and tells where
-//! it is; without it these tests fail, and say so.
+//! Tests the routes, size limits and failure modes of `AmqpBroker` against a real RabbitMQ.
+//!
+//! `cargo xtask test` starts the broker and passes its address in environment variables. Without
+//! those variables, the tests fail with a message that explains this.
 
 mod alarms;
 #[path = "../guest/mod.rs"]

@@ -1,4 +1,4 @@
-//! A broker of three nodes, of which one stops.
+//! Tests a three-node RabbitMQ cluster while one of its nodes is stopped.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use dayfly_engine::{Attachment, Broker, BrokerError};
 
 use crate::rig::{Peer, RETENTION_MS, cluster_name, control_of, told};
 
-/// The names of what was made there, and how it is made, for queues of one type.
+/// A Dayfly cluster that uses one queue type and can connect through any RabbitMQ node.
 struct Trial {
     urls: Vec<String>,
     cluster: String,
@@ -26,7 +26,7 @@ impl Trial {
     }
 
     async fn attach(&self, node: usize, name: &str) -> Result<Peer, BrokerError> {
-        let broker = AmqpBroker::new(self.config(node)).expect("the configuration holds");
+        let broker = AmqpBroker::new(self.config(node)).expect("the configuration is valid");
         Ok(Peer::new(broker.attach(Attachment { name: name.to_owned(), retention_ms: RETENTION_MS }).await?))
     }
 }
@@ -36,7 +36,8 @@ impl Trial {
 async fn quorum_queues_outlive_a_node_and_the_doctor_names_what_classic_ones_miss() {
     let controls: Vec<PathBuf> = std::env::split_paths(&told("DAYFLY_TEST_RABBITMQ_NODES")).collect();
     let (classic, quorum) = (Trial::new(QueueType::Classic), Trial::new(QueueType::Quorum));
-    // Made over the first node: classic queues are there, and the leaders of the others.
+    // Declare the queues through node 0, so that it hosts the classic queues and the leaders of the
+    // quorum queues.
     for trial in [&classic, &quorum] {
         trial.attach(0, "a").await.expect("all nodes are up").link.detach().await;
     }
@@ -52,9 +53,9 @@ async fn quorum_queues_outlive_a_node_and_the_doctor_names_what_classic_ones_mis
 
     let error = classic.attach(1, "a").await.err().expect("its queues are down");
     assert!(matches!(&error, BrokerError::Unreachable(reason) if reason.contains("is down")), "{error}");
-    let seen = amqp::inspect(&classic.config(1)).await.expect("it looks");
+    let seen = amqp::inspect(&classic.config(1)).await.expect("the inspection succeeds");
     assert!(matches!(&seen.found[1].flaw, Some(Flaw::Down(_))), "{seen:?}");
-    let seen = amqp::inspect(&quorum.config(1)).await.expect("it looks");
+    let seen = amqp::inspect(&quorum.config(1)).await.expect("the inspection succeeds");
     assert!(seen.found.iter().all(|found| found.flaw.is_none()), "{seen:?}");
 
     control_of(&controls[0], &["start_app"]).await;

@@ -1,4 +1,5 @@
-//! Quorum queues: unlimited redelivery, and sharing queues with replicas of release 1660ea6.
+//! Tests that quorum queues redeliver without limit and can be shared with replicas of release
+//! 1660ea6.
 
 use dayfly_amqp::Names;
 use dayfly_engine::amqp::{self, DeliveryLimit, QueueType};
@@ -10,7 +11,7 @@ use lapin::{Connection, ConnectionProperties};
 
 use crate::rig::{Cluster, control, url};
 
-/// Differs from the expiry that the doctor assumes, as a real cluster's does.
+/// A realistic retention, which differs from the inbox expiry that `dayfly doctor` assumes.
 const RETENTION_MS: u64 = 7_200_000;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -21,7 +22,7 @@ async fn messages_are_redelivered_without_limit() {
     for (route, body) in [(Route::Everyone, b"1"), (Route::Combiner, b"2"), (Route::Anyone, b"3")] {
         assert_eq!(peer.publish(route, body).await, Verdict::Confirmed);
     }
-    // More than the default limit of RabbitMQ 4, which is 20.
+    // Force more redeliveries than RabbitMQ 4's default limit of 20.
     for _ in 0..25 {
         peer.link.serve_anyone(true);
         let mut bodies: Vec<Vec<u8>> = peer.take(3).await.iter().map(|delivery| delivery.body.to_vec()).collect();
@@ -41,7 +42,7 @@ async fn the_previous_release_can_redeclare_new_queues() {
     cluster.attach_for("a", RETENTION_MS).await.link.detach().await;
     let connection = connect().await;
     for queue in released_queues(&cluster) {
-        // These are the only two forms of a quorum queue that it tries.
+        // The previous release declares a quorum queue with one of these two delivery limits.
         let accepted = declare(&connection, &queue, DeliveryLimit::MinusOne).await
             || declare(&connection, &queue, DeliveryLimit::Unset).await;
         assert!(accepted, "{queue:?}");
@@ -130,7 +131,7 @@ async fn connect() -> Connection {
     Connection::connect_uri(uri, ConnectionProperties::default()).await.expect("the broker is running")
 }
 
-/// The names and arguments of the queues that release 1660ea6 declares for the replica `a`.
+/// Returns the names and arguments of the queues that release 1660ea6 declares for replica `a`.
 fn released_queues(cluster: &Cluster) -> [(String, FieldTable); 3] {
     let names = Names::new(&cluster.config.cluster).expect("the name is valid");
     let bounded = |mib: i64, overflow: &str| {
@@ -146,7 +147,8 @@ fn released_queues(cluster: &Cluster) -> [(String, FieldTable); 3] {
     [(names.inbox("a"), inbox), (names.anyone, bounded(4, "reject-publish")), (names.combiner, combiner)]
 }
 
-/// Returns whether the broker accepts the declaration.
+/// Declares a queue with the delivery limit `limit`, and returns whether the broker accepted the
+/// declaration.
 async fn declare(connection: &Connection, (name, arguments): &(String, FieldTable), limit: DeliveryLimit) -> bool {
     let mut arguments = arguments.clone();
     if limit == DeliveryLimit::MinusOne {

@@ -1,4 +1,5 @@
-//! What goes wrong, each told apart, with what to do; never with the password.
+//! Tests that each connection or configuration failure has a distinct error that suggests a fix and
+//! never contains the password.
 
 use std::time::Duration;
 
@@ -9,10 +10,11 @@ use tokio::net::TcpListener;
 
 use crate::rig::{BROKER, Cluster, Peer, RETENTION_MS, cluster_name, control, told, url};
 
-/// Looks at the error of an attempt to attach, and at that of the doctor.
+/// Checks that attaching and inspecting both fail without leaking the password, and passes each
+/// error to `check`.
 async fn refused(config: AmqpConfig, look: impl Fn(BrokerError)) {
     let _calm = BROKER.read().await;
-    let broker = AmqpBroker::new(config.clone()).expect("the configuration holds");
+    let broker = AmqpBroker::new(config.clone()).expect("the configuration is valid");
     let attachment = Attachment { name: "a".to_owned(), retention_ms: RETENTION_MS };
     let error = broker.attach(attachment).await.err().expect("it cannot attach");
     assert!(!error.to_string().contains("s3cret"), "{error}");
@@ -33,7 +35,8 @@ fn port(url: &str) -> &str {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn no_broker() {
-    let free = TcpListener::bind("127.0.0.1:0").await.expect("a port is free").local_addr().expect("it has one");
+    let free =
+        TcpListener::bind("127.0.0.1:0").await.expect("a port is free").local_addr().expect("the socket is bound");
     refused(at(format!("amqp://u:s3cret@{free}/")), |error| {
         let BrokerError::Unreachable(reason) = error else { panic!("{error}") };
         assert!(reason.contains(&format!("nothing is listening at {free}")), "{reason}");
@@ -61,7 +64,8 @@ async fn a_wrong_vhost() {
     .await;
 }
 
-/// RabbitMQ says with the same codes that a setting is wrong and that a limit is reached.
+/// RabbitMQ uses the same reply codes for a wrong setting and for an exhausted limit. Only the
+/// limit must be reported as a transient error.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn limits_that_are_reached_pass() {
@@ -69,18 +73,18 @@ async fn limits_that_are_reached_pass() {
     control(&["add_user", "few", "s3cret"]).await;
     control(&["set_permissions", "few", ".*", ".*", ".*"]).await;
     let config = AmqpConfig { url: format!("amqp://few:s3cret@127.0.0.1:{}/", port(&url())), ..cluster.config.clone() };
-    let broker = AmqpBroker::new(config).expect("the configuration holds");
+    let broker = AmqpBroker::new(config).expect("the configuration is valid");
     let attach = || broker.attach(Attachment { name: "a".to_owned(), retention_ms: RETENTION_MS });
     for (set, clear) in [
         (&["set_user_limits", "few", r#"{"max-connections":0}"#], &["clear_user_limits", "few", "max-connections"]),
         (&["set_user_limits", "few", r#"{"max-channels":0}"#], &["clear_user_limits", "few", "max-channels"]),
     ] {
         control(set).await;
-        let error = attach().await.err().expect("there is no room");
+        let error = attach().await.err().expect("the user's limit is reached");
         assert!(matches!(&error, BrokerError::Unreachable(reason) if reason.contains("limit")), "{set:?}: {error}");
         control(clear).await;
     }
-    let link = attach().await.expect("there is room again");
+    let link = attach().await.expect("the limit was cleared");
     link.retire().await;
     control(&["delete_user", "few"]).await;
     cluster.purge(&["a"]).await;
@@ -100,7 +104,8 @@ async fn tls_where_there_is_none() {
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn none_where_there_is_tls() {
     let port = port(&told("DAYFLY_TEST_BROKER_TLS")).to_owned();
-    // Whether its alert is read before its end is a matter of luck, and both are told alike.
+    // The client may see the TLS alert or the closed socket first. Both errors must suggest
+    // `amqps://`.
     refused(at(format!("amqp://guest:s3cret@localhost:{port}/")), |error| {
         assert!(error.to_string().contains("amqps://"), "{error}");
     })
@@ -132,12 +137,12 @@ async fn tls_of_an_unknown_authority_and_of_a_known_one() {
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn something_else_that_listens() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-    let address = listener.local_addr().expect("it has one");
+    let address = listener.local_addr().expect("the socket is bound");
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             stream.writable().await.expect("it is open");
             let _ = stream.try_write(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n");
-            // Long enough that it is read before the end.
+            // Keep the socket open until the client has read the response.
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
     });
@@ -151,7 +156,7 @@ async fn something_else_that_listens() {
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn something_that_says_nothing() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-    let address = listener.local_addr().expect("it has one");
+    let address = listener.local_addr().expect("the socket is bound");
     refused(AmqpConfig { connect_ms: 300, ..at(format!("amqp://u:s3cret@{address}/")) }, |error| {
         let BrokerError::Unreachable(reason) = error else { panic!("{error}") };
         assert!(reason.contains("300 ms"), "{reason}");
@@ -171,7 +176,7 @@ async fn queues_that_exist_with_other_settings() {
     assert!(reason.contains(&queue) && reason.contains("x-expires") && reason.contains("dayfly purge"), "{reason}");
 
     let config = AmqpConfig { combiner_bytes: 5_000, ..cluster.config.clone() };
-    let other = AmqpBroker::new(config).expect("the configuration holds");
+    let other = AmqpBroker::new(config).expect("the configuration is valid");
     let attachment = Attachment { name: "b".to_owned(), retention_ms: RETENTION_MS };
     let error = other.attach(attachment.clone()).await.err().expect("the combiner has another bound");
     let BrokerError::Refused(reason) = error else { panic!("{error}") };
@@ -180,7 +185,7 @@ async fn queues_that_exist_with_other_settings() {
     let purged = amqp::purge(&cluster.config, &["a".to_owned(), "never-was".to_owned()]).await.expect("it works");
     assert_eq!(purged.removed.len(), 4, "{purged:?}");
     assert!(amqp::purge(&cluster.config, &["a".to_owned()]).await.expect("it works").removed.is_empty());
-    let mut b = Peer::new(other.attach(attachment).await.expect("nothing is in the way"));
+    let mut b = Peer::new(other.attach(attachment).await.expect("the conflicting queues were purged"));
     assert_eq!(b.publish(Route::Combiner, b"1").await, Verdict::Confirmed);
     amqp::purge(&other_config(&cluster), &["b".to_owned()]).await.expect("it works");
 }
@@ -189,7 +194,8 @@ fn other_config(cluster: &Cluster) -> AmqpConfig {
     AmqpConfig { combiner_bytes: 5_000, ..cluster.config.clone() }
 }
 
-/// As whoever made them first, perhaps an earlier version, wanted them.
+/// An existing queue is used with the type that it was declared with, possibly by an earlier
+/// version, even if the configuration names another.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn queues_that_exist_keep_their_type() {
@@ -201,12 +207,12 @@ async fn queues_that_exist_keep_their_type() {
         a.link.detach().await;
         let flaw =
             |seen: &amqp::Inspection| seen.found.iter().filter_map(|found| found.flaw.clone()).collect::<Vec<_>>();
-        assert_eq!(flaw(&amqp::inspect(&cluster.config).await.expect("it looks")), []);
+        assert_eq!(flaw(&amqp::inspect(&cluster.config).await.expect("the inspection succeeds")), []);
 
         let config = AmqpConfig { queue_type: wanted, ..cluster.config.clone() };
-        let seen = amqp::inspect(&config).await.expect("it looks");
+        let seen = amqp::inspect(&config).await.expect("the inspection succeeds");
         assert_eq!(flaw(&seen), [Flaw::OtherType, Flaw::OtherType], "{seen:?}");
-        let other = AmqpBroker::new(config).expect("the configuration holds");
+        let other = AmqpBroker::new(config).expect("the configuration is valid");
         let attachment = Attachment { name: "a".to_owned(), retention_ms: RETENTION_MS };
         let mut a = Peer::new(other.attach(attachment).await.expect("the type is no reason to refuse"));
         assert_eq!(a.publish(Route::Combiner, b"2").await, Verdict::Confirmed);
@@ -234,36 +240,40 @@ async fn a_purge_under_running_replicas_is_healed() {
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn the_doctor_sees_what_is_there_and_what_is_permitted() {
     let cluster = Cluster::with("doctor", |config| config.log_bytes = 32 << 20).await;
-    // Amazon MQ has no streams, and a cluster without a log needs none.
-    let seen = amqp::inspect(&AmqpConfig { log_bytes: 0, ..cluster.config.clone() }).await.expect("it looks");
+    // Amazon MQ does not support streams, so the doctor must not check for them when the broker log
+    // is disabled.
+    let seen =
+        amqp::inspect(&AmqpConfig { log_bytes: 0, ..cluster.config.clone() }).await.expect("the inspection succeeds");
     assert!(!seen.permissions.iter().any(|permission| permission.what.contains("stream")), "{seen:?}");
-    let seen = amqp::inspect(&cluster.config).await.expect("it looks");
+    let seen = amqp::inspect(&cluster.config).await.expect("the inspection succeeds");
     assert_eq!(seen.product, "RabbitMQ");
     assert!(seen.version.starts_with(|c: char| c.is_ascii_digit()), "{}", seen.version);
     assert!(seen.frame_max >= 4_096 && seen.channel_max > 100 && seen.heartbeat_s == 20, "{seen:?}");
-    let without = amqp::inspect(&AmqpConfig { heartbeat_s: 0, ..cluster.config.clone() }).await.expect("it looks");
+    let without =
+        amqp::inspect(&AmqpConfig { heartbeat_s: 0, ..cluster.config.clone() }).await.expect("the inspection succeeds");
     assert!(without.heartbeat_s > 0, "0 leaves the heartbeat to the broker, and does not turn it off");
     assert!(seen.found.iter().all(|found| !found.exists), "{seen:?}");
     assert!(seen.permissions.iter().all(|permission| permission.refused.is_none()), "{seen:?}");
 
     let mut a = cluster.attach("a").await;
     assert_eq!(a.publish(Route::Anyone, b"waits").await, Verdict::Confirmed);
-    let seen = amqp::inspect(&cluster.config).await.expect("it looks");
+    let seen = amqp::inspect(&cluster.config).await.expect("the inspection succeeds");
     assert!(seen.found.len() == 4 && seen.found.iter().all(|found| found.exists), "{seen:?}");
     assert_eq!(seen.found[1].messages, Some(1));
     assert_eq!(seen.found[2].consumers, Some(1));
 
-    // A user who may only read.
+    // For a user with read-only permissions, both the doctor and `attach` must report the missing
+    // permission.
     control(&["add_user", "reader", "s3cret"]).await;
     control(&["set_permissions", "reader", "", "", ".*"]).await;
     let url = format!("amqp://reader:s3cret@127.0.0.1:{}/", port(&url()));
     let config = AmqpConfig { url, ..cluster.config.clone() };
-    let seen = amqp::inspect(&config).await.expect("it looks");
+    let seen = amqp::inspect(&config).await.expect("the inspection succeeds");
     let declare = &seen.permissions[0];
     assert!(declare.refused.as_ref().is_some_and(|reason| reason.contains("permissions")), "{seen:?}");
-    let limited = AmqpBroker::new(config).expect("the configuration holds");
+    let limited = AmqpBroker::new(config).expect("the configuration is valid");
     let attachment = Attachment { name: "b".to_owned(), retention_ms: RETENTION_MS };
-    let error = limited.attach(attachment).await.err().expect("it may not");
+    let error = limited.attach(attachment).await.err().expect("the user lacks the permission");
     assert!(matches!(&error, BrokerError::Refused(reason) if reason.contains("permissions")), "{error}");
     control(&["delete_user", "reader"]).await;
     cluster.purge(&["a"]).await;

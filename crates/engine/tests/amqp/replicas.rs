@@ -1,4 +1,4 @@
-//! Real replicas over RabbitMQ.
+//! Tests replication between real replicas over RabbitMQ, including a broker restart.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -18,10 +18,11 @@ fn runtime() -> Runtime {
     RUNTIME.get_or_init(|| Runtime::new(&guest::replica_component(), limits).expect("it compiles")).clone()
 }
 
-/// A replica with a broker of its own, as if in a process of its own.
+/// Starts a replica with a separate `AmqpBroker`, so that it shares no connections, as if it ran in
+/// another process.
 async fn start(config: &AmqpConfig, name: &str) -> Replica {
-    let broker: Arc<dyn Broker> = Arc::new(AmqpBroker::new(config.clone()).expect("the configuration holds"));
-    // The first is the founder.
+    let broker: Arc<dyn Broker> = Arc::new(AmqpBroker::new(config.clone()).expect("the configuration is valid"));
+    // Replica `a` creates the cluster, so it has no peer to bootstrap from.
     let bootstrap_ms = if name == "a" { 0 } else { 1_000 };
     let config = Config { bootstrap_ms, ..guest::config(&config.cluster, name) };
     Replica::start(&runtime(), broker, SystemWorld, ReplicaOptions::standing(config)).await.expect("it starts")
@@ -35,7 +36,7 @@ async fn call(replica: &Replica, method: &str, path: &str, body: &str) -> Respon
         headers: Vec::new(),
         body: body.as_bytes().to_vec(),
     };
-    replica.invoke(request).await.expect("it answers")
+    replica.invoke(request).await.expect("the replica responds")
 }
 
 async fn increment(replica: &Replica) -> Response {
@@ -72,7 +73,7 @@ async fn replicas_share_their_writes_and_survive_a_restart_of_the_broker() {
     assert_eq!(increment(&b).await.status, 200);
     shows(&a, VISITS, r#""value":2"#).await;
 
-    // Both write on while the broker goes and comes.
+    // Both replicas keep writing while the broker restarts.
     let writes = |replica: Replica| {
         tokio::spawn(async move {
             let mut confirmed = 0;
@@ -92,11 +93,12 @@ async fn replicas_share_their_writes_and_survive_a_restart_of_the_broker() {
     control(&["start_app"]).await;
     let mut confirmed = 0;
     for writer in writers {
-        confirmed += writer.await.expect("it ends well");
+        confirmed += writer.await.expect("the writer task does not panic");
     }
     assert!(confirmed > 100, "{confirmed} writes were confirmed");
-    // Each was applied once where it was made, confirmed or not; so both have the same sum, and none is lost. On a busy machine the
-    // broker may still be on its way back: the first ones then wait for it in vain.
+    // Every increment was applied exactly once, even if unconfirmed, so both replicas must reach
+    // the same sum. On a busy machine the broker may still be starting, so retry until a write is
+    // confirmed.
     let began = Instant::now();
     let mut last = increment(&a).await;
     while text(&last).contains("unconfirmed") && began.elapsed() < PATIENCE {
@@ -116,5 +118,8 @@ async fn replicas_share_their_writes_and_survive_a_restart_of_the_broker() {
         assert!(replica.leave().await);
     }
     let purged = amqp::purge(&config, &["a".to_owned(), "b".to_owned()]).await.expect("it works");
-    assert!(purged.removed.iter().all(|found| !found.name.contains(".node.")), "they took their inboxes: {purged:?}");
+    assert!(
+        purged.removed.iter().all(|found| !found.name.contains(".node.")),
+        "leaving deletes the inboxes: {purged:?}"
+    );
 }

@@ -1,4 +1,5 @@
-//! Clusters on the broker, and links with what came over them.
+//! Shared helpers for the RabbitMQ tests: uniquely named clusters, connections that buffer their
+//! events, and `rabbitmqctl`.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,19 +10,20 @@ use dayfly_engine::{Attachment, Broker, BrokerError, Delivery, Link, LinkEvent, 
 use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio::time::timeout;
 
-/// Long enough for anything that is awaited, on a machine that does other things too.
+/// Timeout for expected events, generous enough for a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(30);
-/// How long one waits to see that nothing comes.
+/// How long to wait before concluding that no further event will arrive.
 pub const A_WHILE: Duration = Duration::from_millis(400);
 pub const RETENTION_MS: u64 = 60_000;
 
-/// Written by who restarts the broker, read by all others.
+/// Tests that restart or block the broker take the write lock. All other tests take the read lock.
 pub static BROKER: RwLock<()> = RwLock::const_new(());
 
-/// What `cargo xtask test` tells.
+/// Returns the value of an environment variable that `cargo xtask test` sets, and panics if it is
+/// missing.
 pub fn told(variable: &str) -> String {
     std::env::var(variable).unwrap_or_else(|_| {
-        panic!("{variable} is not set: these tests need a RabbitMQ of their own, which `cargo xtask test` brings")
+        panic!("{variable} is not set: these tests need a dedicated RabbitMQ, which `cargo xtask test` starts")
     })
 }
 
@@ -29,7 +31,7 @@ pub fn url() -> String {
     told("DAYFLY_TEST_BROKER")
 }
 
-/// A name that no other test has, and no earlier run.
+/// Returns a cluster name with a random suffix, so that tests and earlier runs do not share queues.
 pub fn cluster_name(test: &str) -> String {
     format!("{test}-{:08x}", getrandom::u32().expect("there is randomness"))
 }
@@ -49,11 +51,11 @@ impl Cluster {
         Self { _calm: Some(BROKER.read().await), ..Self::amid_storms(test, change) }
     }
 
-    /// For who restarts the broker, and holds it to do so.
+    /// Creates a cluster without locking `BROKER`, for tests that already hold the lock.
     pub fn amid_storms(test: &str, change: impl FnOnce(&mut AmqpConfig)) -> Self {
         let mut config = AmqpConfig::new(url(), cluster_name(test));
         change(&mut config);
-        let broker = AmqpBroker::new(config.clone()).expect("the configuration holds");
+        let broker = AmqpBroker::new(config.clone()).expect("the configuration is valid");
         Self { config, broker, _calm: None }
     }
 
@@ -69,14 +71,14 @@ impl Cluster {
         self.broker.attach(Attachment { name: name.to_owned(), retention_ms }).await
     }
 
-    /// Removes what the test left.
+    /// Deletes the cluster's shared queues and the named inboxes from the broker.
     pub async fn purge(self, inboxes: &[&str]) {
         let inboxes: Vec<String> = inboxes.iter().map(|name| (*name).to_owned()).collect();
         amqp::purge(&self.config, &inboxes).await.expect("it can be removed");
     }
 }
 
-/// A link, and what came over it that nobody asked for yet.
+/// A broker connection, with buffers for the events that the test has not consumed yet.
 pub struct Peer {
     pub link: Box<dyn Link>,
     settled: Vec<Receipt>,
@@ -90,7 +92,7 @@ impl Peer {
         Self { link, settled: Vec::new(), delivered: Vec::new(), broken: None, next_id: 1 }
     }
 
-    /// Hears one more event; whether there was one in this time.
+    /// Waits for the next event and buffers it. Returns `false` on timeout.
     async fn hear(&mut self, within: Duration) -> bool {
         match timeout(within, self.link.next()).await {
             Err(_) => return false,
@@ -101,7 +103,8 @@ impl Peer {
         true
     }
 
-    /// Publishes, and waits for all outcomes.
+    /// Publishes `frames`, each a route, a body and a TTL in milliseconds, and returns their
+    /// outcomes in order.
     pub async fn publish_all(&mut self, frames: Vec<(Route, Vec<u8>, Option<u32>)>) -> Vec<Verdict> {
         let first = self.next_id;
         let frames: Vec<Frame> = frames
@@ -119,7 +122,7 @@ impl Peer {
         receipts.into_iter().map(|receipt| receipt.verdict).collect()
     }
 
-    /// Waits for the outcomes of so many frames.
+    /// Waits until at least `count` frames are settled, and returns all buffered receipts.
     pub async fn receipts(&mut self, count: usize) -> Vec<Receipt> {
         while self.settled.len() < count {
             assert!(self.hear(PATIENCE).await, "{} of {count} are settled", self.settled.len());
@@ -136,7 +139,7 @@ impl Peer {
         self.publish_all(vec![(route, body.to_vec(), ttl_ms)]).await[0]
     }
 
-    /// Waits for so many messages; leaves them unacknowledged.
+    /// Waits for `count` messages and returns them without acknowledging them.
     pub async fn take(&mut self, count: usize) -> Vec<Delivery> {
         while self.delivered.len() < count {
             let heard = self.hear(PATIENCE).await;
@@ -150,14 +153,14 @@ impl Peer {
         self.link.acknowledge(&deliveries.iter().map(|delivery| delivery.tag).collect::<Vec<_>>());
     }
 
-    /// Waits for so many messages and acknowledges them.
+    /// Waits for `count` messages, acknowledges them and returns their bodies.
     pub async fn bodies(&mut self, count: usize) -> Vec<Vec<u8>> {
         let deliveries = self.take(count).await;
         self.acknowledge(&deliveries);
         deliveries.into_iter().map(|delivery| delivery.body.to_vec()).collect()
     }
 
-    /// All that comes within a while.
+    /// Returns all unconsumed deliveries, once no event has arrived for `QUIET_PERIOD`.
     pub async fn rest(&mut self) -> Vec<Delivery> {
         while self.hear(A_WHILE).await {}
         std::mem::take(&mut self.delivered)
@@ -165,9 +168,9 @@ impl Peer {
 
     pub async fn broken(&mut self) -> BrokerError {
         while self.broken.is_none() {
-            assert!(self.hear(PATIENCE).await, "it does not break");
+            assert!(self.hear(PATIENCE).await, "the connection did not break");
         }
-        self.broken.take().expect("it was looked at")
+        self.broken.take().expect("the loop ends only once it is set")
     }
 }
 
@@ -179,12 +182,13 @@ pub fn sources(deliveries: &[Delivery]) -> Vec<Source> {
     deliveries.iter().map(|delivery| delivery.source).collect()
 }
 
-/// Runs `rabbitmqctl` on the broker of the tests.
+/// Runs `rabbitmqctl` against the test broker, and panics if it fails.
 pub async fn control(arguments: &'static [&'static str]) {
     control_of(Path::new(&told("DAYFLY_TEST_RABBITMQ")), arguments).await;
 }
 
-/// The same for another one, whose program this is.
+/// Runs the `rabbitmqctl` wrapper at `program`, which selects the broker node, and panics if it
+/// fails.
 pub async fn control_of(program: &Path, arguments: &'static [&'static str]) {
     let program = program.to_owned();
     let run = move || std::process::Command::new(program).args(arguments).output();

@@ -1,4 +1,5 @@
-//! Where frames go, and what is said of them.
+//! Tests which queues each route delivers to on RabbitMQ, and which publish outcome the sender
+//! receives.
 
 use dayfly_engine::Source;
 use dayfly_engine::contract::{Route, Verdict};
@@ -25,7 +26,7 @@ async fn everyone_reaches_each_inbox_the_senders_own_included() {
 async fn one_reaches_that_inbox_in_order_however_large() {
     let cluster = Cluster::new("one").await;
     let (mut a, mut b) = (cluster.attach("a").await, cluster.attach("b").await);
-    // The last is longer than a frame of AMQP.
+    // The last body exceeds the maximum AMQP frame size, so it has to be split.
     let bodies = [vec![], vec![1], vec![2; 64 << 10], vec![3; 1 << 20]];
     let frames = bodies.iter().map(|body| (one("b"), body.clone(), None)).collect();
     assert_eq!(a.publish_all(frames).await, [Verdict::Confirmed; 4]);
@@ -40,7 +41,8 @@ async fn each_frame_has_its_own_outcome_among_many() {
     let cluster = Cluster::new("outcomes").await;
     let (mut a, mut b) = (cluster.attach("a").await, cluster.attach("b").await);
     let to_nobody = |number: u32| number % 3 == 1 || number % 7 == 2;
-    // Those with a time to live are confirmed at once, the others when they are on disk: out of order.
+    // Frames with a TTL are confirmed at once and the others only once they are on disk, so the
+    // confirms arrive out of order.
     let frames = (0..1_000).map(|number: u32| {
         let route = if to_nobody(number) { one("nobody") } else { one("b") };
         (route, number.to_be_bytes().to_vec(), number.is_multiple_of(2).then_some(60_000))
@@ -89,7 +91,7 @@ async fn anyone_reaches_one_of_those_that_serve_it() {
         b.rest().await;
     }
     assert_eq!(c.publish_all(vec![(Route::Anyone, vec![1], None); 40]).await, vec![Verdict::Confirmed; 40]);
-    // No more than it may hold unacknowledged, so the other has its share.
+    // The prefetch limit caps `a` at 16 unacknowledged messages, so `b` also receives some.
     let at_a = a.rest().await;
     assert!(!at_a.is_empty() && at_a.len() <= 16 && sources(&at_a).iter().all(|s| *s == Source::Anyone), "{at_a:?}");
     a.acknowledge(&at_a);
@@ -152,7 +154,8 @@ async fn the_combiner_is_one_and_its_successor_gets_what_it_had_not_acknowledged
     let at_a = a.take(5).await;
     assert_eq!(sources(&at_a), [Source::Combiner; 5]);
     assert!(b.rest().await.is_empty());
-    // Not in order, and with mail between.
+    // Acknowledge two of the combiner's messages, leaving gaps, after an inbox message on the same
+    // connection.
     assert_eq!(b.publish(one("a"), b"mail").await, Verdict::Confirmed);
     assert_eq!(a.bodies(1).await, [b"mail"]);
     a.acknowledge(&[at_a[0].clone(), at_a[3].clone()]);
@@ -169,10 +172,12 @@ async fn the_combiner_is_one_and_its_successor_gets_what_it_had_not_acknowledged
 async fn the_combiner_is_bounded() {
     let cluster = Cluster::with("combiner-full", |config| config.combiner_bytes = 1_000).await;
     let mut a = cluster.attach("a").await;
-    // It holds 512 unacknowledged, and what waits beyond them is bounded.
+    // The consumer prefetches 512 messages. The size limit applies only to the messages queued
+    // behind them.
     let verdicts = a.publish_all(vec![(Route::Combiner, vec![1; 400], None); 600]).await;
     assert_eq!(verdicts[0], Verdict::Confirmed);
-    // Which of the later ones is the broker's affair: once, on a busy machine, the last was taken.
+    // The broker decides which of the later frames it rejects. On a busy machine it may even accept
+    // the last frame.
     assert!(verdicts.contains(&Verdict::Failed), "{verdicts:?}");
     cluster.purge(&["a"]).await;
 }

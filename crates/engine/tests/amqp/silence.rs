@@ -1,4 +1,4 @@
-//! Connections that die without a word, as they do while a process is frozen.
+//! Tests connections that die without being closed, as happens while a process is frozen.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,11 +13,12 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::rig::{A_WHILE, Cluster, PATIENCE, one, url};
 
-/// Silences the one connection that is to carry it.
+/// A message body that makes the proxy stop forwarding in the direction and connection that carry
+/// it.
 const STUCK: &[u8] = b"stuck on its way";
 
-/// Stands between replicas and broker. The connections made through it can be silenced: nothing comes or goes, and
-/// neither side is told.
+/// A TCP proxy between replicas and the broker. It can silence its connections, which stops all
+/// forwarding without closing either socket.
 struct Proxy {
     address: SocketAddr,
     silence: Arc<std::sync::Mutex<Arc<AtomicBool>>>,
@@ -28,13 +29,13 @@ impl Proxy {
         let url = url();
         let broker = url.trim_end_matches('/').rsplit_once('@').expect("it has a user").1.to_owned();
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
-        let address = listener.local_addr().expect("it has one");
+        let address = listener.local_addr().expect("the socket is bound");
         let silence = Arc::new(std::sync::Mutex::new(Arc::new(AtomicBool::new(false))));
         let current = Arc::clone(&silence);
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
                 let broker = TcpStream::connect(&broker).await.expect("the broker is there");
-                let silenced = Arc::clone(&current.lock().expect("nobody panics with it"));
+                let silenced = Arc::clone(&current.lock().expect("the lock is not poisoned"));
                 let ((from_client, to_client), (from_broker, to_broker)) = (client.into_split(), broker.into_split());
                 tokio::spawn(pass(from_client, to_broker, Arc::clone(&silenced)));
                 tokio::spawn(pass(from_broker, to_client, silenced));
@@ -43,9 +44,9 @@ impl Proxy {
         Self { address, silence }
     }
 
-    /// Silences the connections that there are. New ones are not.
+    /// Silences all existing connections. Connections opened later work normally.
     fn silence(&self) {
-        let mut current = self.silence.lock().expect("nobody panics with it");
+        let mut current = self.silence.lock().expect("the lock is not poisoned");
         std::mem::replace(&mut *current, Arc::new(AtomicBool::new(false))).store(true, Ordering::SeqCst);
     }
 
@@ -54,7 +55,8 @@ impl Proxy {
     }
 }
 
-// By hand, since another feature of tokio would have wasmtime built once more.
+// These I/O helpers replace tokio's `AsyncReadExt` and `AsyncWriteExt`, because enabling another
+// tokio feature would make cargo build wasmtime twice.
 
 async fn read(from: &mut OwnedReadHalf, piece: &mut [u8]) -> io::Result<usize> {
     loop {
@@ -82,7 +84,7 @@ async fn pass(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, silenced: Arc<Ato
     let mut piece = vec![0; 64 << 10];
     while let Ok(length) = read(&mut from, &mut piece).await {
         if silenced.load(Ordering::SeqCst) || piece[..length].windows(STUCK.len()).any(|part| part == STUCK) {
-            // Keeps both ends open.
+            // Stop forwarding, but keep both sockets open.
             std::future::pending::<()>().await;
         }
         if length == 0 || write_all(&mut to, &piece[..length]).await.is_err() {
@@ -106,17 +108,17 @@ async fn a_probe_finds_out_that_a_connection_is_dead() {
     assert_eq!(b.bodies(1).await, [b"1"]);
 
     proxy.silence();
-    // For now it looks as if nothing had happened.
+    // Until a liveness check runs, the dead connection looks like an idle one.
     assert!(b.rest().await.is_empty());
     b.link.probe().await;
     let error = b.broken().await;
     assert!(matches!(&error, BrokerError::Unreachable(reason) if reason.contains("liveness check")), "{error}");
-    // A second one changes nothing, and is not waited for.
+    // A second liveness check on the broken connection must not block.
     b.link.probe().await;
     assert_eq!(a.publish(one("b"), b"2").await, Verdict::Confirmed);
 
-    // Over a new connection, though the dead one still consumes the inbox as far as the broker knows. What that one was
-    // sent comes when the broker gives it up; what comes from now on, at once.
+    // Reattach while the broker still counts the dead connection as a consumer. New messages arrive
+    // at once, but message `2` is redelivered only after the broker drops the dead connection.
     let mut b = through.attach("b").await;
     assert_eq!(a.publish(one("b"), b"3").await, Verdict::Confirmed);
     assert!(b.bodies(1).await == [b"3"]);
@@ -134,7 +136,8 @@ async fn deliveries_do_not_wait_for_a_confirmation_that_never_comes() {
     });
     let (mut a, mut b) = (direct.attach("a").await, through.attach("b").await);
     b.link.publish(vec![Frame { id: 1, route: Route::Everyone, body: STUCK.to_vec(), ttl_ms: None }]);
-    // In a task of its own, and given less time than it would wait: only the link may wake it.
+    // Receive in a separate task, with an outer timeout shorter than the task's own, so that only a
+    // wakeup from the connection can finish it in time.
     let received = tokio::spawn(async move { b.bodies(1).await });
     tokio::time::sleep(A_WHILE).await;
     assert_eq!(a.publish(one("b"), b"1").await, Verdict::Confirmed);
@@ -169,7 +172,7 @@ async fn a_silent_connection_is_given_up_and_its_mail_comes_again() {
     let (mut a, mut b) = (direct.attach("a").await, through.attach("b").await);
     proxy.silence();
     assert_eq!(a.publish(one("b"), b"held by the dead").await, Verdict::Confirmed);
-    // Without a probe, too.
+    // Missed AMQP heartbeats reveal the dead connection without an explicit liveness check.
     let error = b.broken().await;
     assert!(matches!(error, BrokerError::Unreachable(_)), "{error}");
     tokio::time::sleep(Duration::from_secs(4)).await;

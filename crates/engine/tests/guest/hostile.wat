@@ -1,10 +1,10 @@
-;; A guest of the replica's world that means no good: each export misbehaves in a way of its own.
-;; Its memory is zero from 1024 on, and zero reads as the emptiest result of every call.
+;; A misbehaving guest for the replica's WIT world. Most exports fail, each in a different way.
+;; Memory is zeroed from offset 1024, so a pointer to it decodes as an empty result of any call.
 (module
   (import "wasi:random/random@0.2.0" "get-random-bytes" (func $random_bytes (param i64 i32)))
   (memory (export "memory") 1)
 
-  ;; A bump allocator that asks for as many pages as it is told to need.
+  ;; A bump allocator that grows the memory as needed, and traps if it cannot.
   (global $top (mut i32) (i32.const 2048))
   (func $realloc (export "cabi_realloc") (param i32 i32 i32 i32) (result i32)
     (local $place i32)
@@ -17,48 +17,48 @@
           (br $more))))
     (local.get $place))
 
-  ;; Starts as it should.
+  ;; Succeeds, so that tests can call the other exports.
   (func (export "dayfly:replica/lifecycle@0.1.0#start") (param i32) (result i32) (i32.const 1024))
 
-  ;; Takes all the memory that there is, and gives up when it gets no more.
+  ;; Grows the memory until it reaches the limit, then traps.
   (func (export "dayfly:replica/lifecycle@0.1.0#wake") (param i64) (result i32)
     (loop $more
       (br_if $more (i32.ne (memory.grow (i32.const 16)) (i32.const -1))))
     unreachable)
 
-  ;; Never returns.
+  ;; Loops forever, to exceed the time limit of a call.
   (func (export "dayfly:replica/lifecycle@0.1.0#tick") (result i32)
     (loop $forever (br $forever))
     (i32.const 1024))
 
-  ;; Traps.
+  ;; Traps immediately.
   (func (export "dayfly:replica/lifecycle@0.1.0#suspend") (result i32) unreachable)
 
-  ;; Asks the host for more random bytes than any machine has.
+  ;; Requests 2^63 - 1 random bytes from the host.
   (func (export "dayfly:replica/lifecycle@0.1.0#leave") (result i32)
     (call $random_bytes (i64.const 0x7fffffffffffffff) (i32.const 1024))
     (i32.const 1024))
 
-  ;; Takes frames in, and forgets them.
+  ;; Accepts frames and discards them.
   (func (export "dayfly:replica/inbox@0.1.0#receive") (param i32 i32) (result i32) (i32.const 1024))
 
-  ;; Says that its answer stands outside its memory.
+  ;; Returns a pointer outside its memory.
   (func (export "dayfly:replica/outbox@0.1.0#settle") (param i32 i32) (result i32) (i32.const -8))
 
-  ;; Calls itself without end.
+  ;; Recurses until the stack overflows.
   (func $deep (param i32) (result i32) (i32.add (call $deep (i32.add (local.get 0) (i32.const 1))) (i32.const 1)))
   (func (export "dayfly:replica/api@0.1.0#invoke")
     (param i32 i32 i32 i32 i32 i32 i32 i32 i32 i32) (result i32)
     (call $deep (i32.const 0)))
 
-  ;; Returns a list of four billion parts.
+  ;; Returns a list of checkpoint parts with a length of 2^32 - 1.
   (func (export "dayfly:replica/checkpoint@0.1.0#save") (param i64) (result i32)
     (i32.store (i32.const 1536) (i32.const 0))
     (i32.store (i32.const 1544) (i32.const 1024))
     (i32.store (i32.const 1548) (i32.const -1))
     (i32.const 1536))
 
-  ;; Refuses, with a message that is no UTF-8.
+  ;; Returns an error whose message is not valid UTF-8.
   (func (export "dayfly:replica/checkpoint@0.1.0#load") (param i32 i32) (result i32)
     (i32.store (i32.const 1600) (i32.const 1))
     (i32.store (i32.const 1608) (i32.const 1700))
@@ -66,5 +66,5 @@
     (i32.store (i32.const 1700) (i32.const 0xffff))
     (i32.const 1600))
 
-  ;; Takes the log in, and forgets it.
+  ;; Accepts broker log messages and discards them.
   (func (export "dayfly:replica/checkpoint@0.1.0#replay") (param i32 i32 i32) (result i32) (i32.const 1024)))

@@ -1,6 +1,7 @@
-//! Test guests: a hostile one and one that reads logs, made into components of the replica's world, and the real one.
+//! WebAssembly components for the engine tests: the real replica, a guest that misbehaves
+//! (`hostile.wat`), and a guest that counts replayed broker log messages (`scribe.wat`).
 
-// Not every test uses them all.
+// Each test binary uses only some of these helpers.
 #![allow(dead_code)]
 
 use std::path::Path;
@@ -9,18 +10,18 @@ use dayfly_engine::contract::Config;
 use wit_component::{ComponentEncoder, StringEncoding, embed_component_metadata};
 use wit_parser::Resolve;
 
-/// The imports that the test guests may have beyond the exports of `wit/`.
+/// WIT for the only interface that the test guests may import.
 const RANDOM_WIT: &str =
     "package wasi:random@0.2.0; interface random { get-random-bytes: func(len: u64) -> list<u8>; }";
 const HOSTILE_WIT: &str = "package test:hostile;
 world hostile { import wasi:random/random@0.2.0; include dayfly:replica/replica@0.1.0; }";
 
-/// The guest of `hostile.wat` as a component.
+/// Builds the component for `hostile.wat`, whose exports trap, loop or return invalid data.
 pub fn hostile_component() -> Vec<u8> {
     component(include_str!("hostile.wat"))
 }
 
-/// The guest of `scribe.wat` as a component.
+/// Builds the component for `scribe.wat`, which counts the broker log messages that it receives.
 pub fn scribe_component() -> Vec<u8> {
     component(include_str!("scribe.wat"))
 }
@@ -40,12 +41,12 @@ fn component(text: &str) -> Vec<u8> {
     encoder.module(&module).expect("the module fits its world").encode().expect("a component")
 }
 
-/// The replica component.
+/// Returns the real replica component.
 pub fn replica_component() -> Vec<u8> {
     dayfly_embed::COMPONENT.to_vec()
 }
 
-/// The usual configuration.
+/// Returns the default configuration for replica `name` in `cluster`.
 pub fn config(cluster: &str, name: &str) -> Config {
     Config { name: Some(name.to_owned()), ..dayfly_engine::usual_config(cluster) }
 }

@@ -1,13 +1,17 @@
-;; A guest of the replica's world that asks for the log until it was told its end, and counts what it is given of it.
-;; It answers each request with the status 200 + the number of bodies, + 2000 once it was told the end. A call that brings
-;; neither bodies nor the end counts as a body.
-;; Its memory is zero, and zero reads as the emptiest result of every call, but for what is stored below.
+;; A guest for the replica's WIT world that counts replayed broker log messages. It requests a
+;; replay until the host signals the end of the log.
+;;
+;; The status of each response is 200 plus the count, plus 2000 once the log has ended. A `replay`
+;; call with no messages counts as one message, unless it signals the end.
+;;
+;; Memory starts zeroed, which decodes as an empty result of any call. The exports below store only
+;; the fields that differ.
 (module
   (memory (export "memory") 64)
   (global $bodies (mut i32) (i32.const 0))
   (global $ended (mut i32) (i32.const 0))
 
-  ;; A bump allocator that is emptied by each call that used it.
+  ;; A bump allocator, which the exports reset after use.
   (global $top (mut i32) (i32.const 4096))
   (func $realloc (export "cabi_realloc") (param i32 i32 i32 i32) (result i32)
     (local $place i32)
@@ -15,7 +19,7 @@
     (global.set $top (i32.add (local.get $place) (local.get 3)))
     (local.get $place))
 
-  ;; Effects at 1024: `replay` is their byte 27.
+  ;; Returns the effects record at offset 1024. Its `replay` flag is byte 27.
   (func $effects (result i32)
     (global.set $top (i32.const 4096))
     (i32.store8 (i32.const 1051) (i32.eqz (global.get $ended)))
@@ -31,7 +35,7 @@
   (func (export "dayfly:replica/inbox@0.1.0#receive") (param i32 i32) (result i32) (call $effects))
   (func (export "dayfly:replica/outbox@0.1.0#settle") (param i32 i32) (result i32) (call $effects))
 
-  ;; A response at 1200: its effects begin at byte 40.
+  ;; Returns the response record at offset 1200. Its effects start at byte 40.
   (func (export "dayfly:replica/api@0.1.0#invoke")
     (param i32 i32 i32 i32 i32 i32 i32 i32 i32 i32) (result i32)
     (global.set $top (i32.const 4096))

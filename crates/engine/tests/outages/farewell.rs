@@ -1,5 +1,5 @@
-//! What a replica has accepted while the broker was away, or refused it, is sent before the replica leaves or is frozen; and
-//! nobody waits for ever, neither it nor its clients.
+//! Tests that writes accepted during a broker outage are published before a replica shuts down or
+//! freezes, and that neither the replica nor its clients wait indefinitely.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,11 +9,11 @@ use dayfly_test_support::poll::eventually;
 
 use crate::moody::{Cluster, Mood, PATIENCE, VISITS, call, increment, report, request, shows, text};
 
-/// Longer than any test takes: who waits so long has not noticed something.
+/// A timeout that no passing test reaches.
 const LONG: Duration = Duration::from_secs(600);
 
-/// A replica that has accepted three writes, two of them while the broker was away, as it still is; and one that sees what is
-/// sent.
+/// Returns replicas `a` and `b`. Replica `a` is disconnected from the broker and has accepted three
+/// writes, two of them unpublished. Replica `b` stays connected to observe what `a` publishes.
 async fn behind(cluster: &mut Cluster) -> (Replica, Replica) {
     cluster.options.confirm = Confirm::Local;
     let (a, b) = (cluster.start("a").await, cluster.start_well("b").await);
@@ -82,7 +82,8 @@ async fn a_frame_that_the_broker_refuses_while_a_replica_leaves_is_sent_again() 
     });
     report(&a, |report| report.unsent_writes == 1).await;
     let failed = a.traffic().failed;
-    // The first attempt and the leave message may both be in flight still.
+    // The first attempt and the leave message may both still be in flight, so only a third failure
+    // proves a retry.
     eventually("a retry fails during the shutdown", async || a.traffic().failed > failed + 2).await;
     cluster.broker.bus.set_faults(Faults::default());
     in_time(async { leaving.await.expect("it does not panic") }).await;
@@ -141,7 +142,7 @@ async fn a_request_does_not_wait_until_a_freeze_has_the_broker() {
     let response = call(&a, "GET", VISITS, "").await;
     assert!(response.status == 200 && text(&response).contains(r#""value":3"#), "{}", text(&response));
     in_time(async { freezing.await.expect("it does not panic") }).await;
-    // The freeze has cost nothing: what was not sent goes out when the broker is back.
+    // The interrupted freeze lost no writes: they are published once the broker is back.
     Mood::set(&cluster.mood().away, false);
     shows(&b, VISITS, r#""value":3"#).await;
 }
@@ -153,7 +154,7 @@ async fn clients_that_leave_in_the_midst_of_writes_leave_nothing_behind() {
     cluster.options.lease = Lease::Standing { lease_ms: 60_000 };
     let a = cluster.start("a").await;
     assert_eq!(increment(&a).await.status, 200);
-    // From now on no write is confirmed.
+    // Drop all confirms, so that the following writes stay pending.
     Mood::set(&cluster.mood().mute, true);
     let mut clients = tokio::task::JoinSet::new();
     for _ in 0..300 {
@@ -162,6 +163,6 @@ async fn clients_that_leave_in_the_midst_of_writes_leave_nothing_behind() {
     }
     report(&a, |report| report.invocations >= 100).await;
     clients.shutdown().await;
-    eventually("nobody is waited for any more", async || a.report().invocations == 0).await;
+    eventually("no requests are pending", async || a.report().invocations == 0).await;
     assert_eq!(call(&a, "GET", VISITS, "").await.status, 200);
 }

@@ -1,5 +1,5 @@
-//! Replicas whose broker goes away, falls silent, is read from its beginning, or loses its combiner; and whose process
-//! is stopped.
+//! Tests replicas during broker outages, lost confirms, process pauses, broker log replay and
+//! combiner failover.
 
 mod farewell;
 #[path = "../guest/mod.rs"]
@@ -38,7 +38,7 @@ async fn an_awake_replica_lives_on_while_the_broker_is_away() {
     assert!(response.status == 503 && text(&response).contains("unconfirmed"), "{}", text(&response));
     assert!(began.elapsed() >= Duration::from_millis(300), "{:?}", began.elapsed());
     shows(&a, VISITS, r#""value":2"#).await;
-    // Its times come: the lease is renewed, twice.
+    // Timers still fire during the outage: wait for the awake period to be renewed twice.
     let mut phase = parted.phase;
     for _ in 0..2 {
         phase = report(&a, |report| report.phase != phase).await.phase;
@@ -65,7 +65,7 @@ async fn commands_are_obeyed_while_the_broker_is_away() {
     report(&a, |report| !report.connected).await;
     assert!(tokio::time::timeout(PATIENCE, a.suspend()).await.expect("in time"));
     assert_eq!(a.report().phase, Phase::Frozen);
-    // Thawed, it answers from what it knows.
+    // A request wakes the replica, which responds from its local state.
     assert_eq!(call(&a, "GET", "/v1/status", "").await.status, 200);
     assert!(matches!(a.report(), Report { phase: Phase::Awake { .. }, connected: false, .. }));
     assert!(tokio::time::timeout(PATIENCE, a.leave()).await.expect("in time"));
@@ -81,7 +81,7 @@ async fn a_frozen_replica_is_woken_without_a_broker_and_finds_it_later() {
     assert_eq!(increment(&a).await.status, 200);
     shows(&b, VISITS, r#""value":1"#).await;
     assert!(a.suspend().await);
-    // Longer than a process may stand still: a frozen replica does so by right.
+    // Sleep past the stall detector's threshold. An announced freeze must not count as a stall.
     tokio::time::sleep(Duration::from_millis(2_500)).await;
 
     Mood::set(&cluster.mood().away, true);
@@ -90,7 +90,8 @@ async fn a_frozen_replica_is_woken_without_a_broker_and_finds_it_later() {
     assert!(!a.report().connected && a.report().freeze_gaps == 0, "{:?}", a.report());
     Mood::set(&cluster.mood().away, false);
     shows(&b, VISITS, r#""value":2"#).await;
-    // It has announced that it is awake, although nobody heard so when it woke.
+    // After reconnecting, `a` must announce its awake period again, since it was disconnected when
+    // it woke.
     let began = Instant::now();
     loop {
         let members = text(&call(&b, "GET", "/v1/members", "").await);
@@ -102,7 +103,8 @@ async fn a_frozen_replica_is_woken_without_a_broker_and_finds_it_later() {
     }
 }
 
-/// One thread: what blocks the test blocks the replica, as a stopped process does.
+/// Uses a single-threaded runtime, so that blocking the test also blocks the replica, as SIGSTOP
+/// would.
 #[tokio::test(flavor = "current_thread")]
 async fn a_process_that_was_stopped_does_not_trust_its_link() {
     const STOP: Duration = Duration::from_secs(5);
@@ -130,7 +132,8 @@ fn scribe() -> Runtime {
     Runtime::new(&guest::scribe_component(), limits).expect("it compiles")
 }
 
-/// Waits until the scribe has been told the end of the log; gives how many bodies it has been given.
+/// Waits until the `scribe.wat` guest has reached the end of the broker log, and returns the number
+/// of messages that it received.
 async fn told(replica: &Replica) -> u16 {
     let began = Instant::now();
     loop {
@@ -150,12 +153,13 @@ async fn the_log_is_handed_in_from_its_beginning_to_its_end() {
     stranger.publish((0..600).map(|id| frame(id, Route::Log, b"entry")).collect());
     let broker = Arc::new(cluster.broker.clone());
     let replica = Replica::start(&scribe(), broker, SystemWorld, cluster.options.clone()).await.expect("it starts");
-    // Not reached at first; then a batch of 256 before it broke; then all.
+    // The first read fails, the second breaks after one batch of 256, and the third returns all 600
+    // messages.
     assert_eq!(told(&replica).await, 256 + 600);
     assert_eq!(cluster.mood().opened.load(Ordering::SeqCst), 3);
     let replayed = replica.traffic().replayed;
     assert_eq!((replayed.frames, replayed.bytes), (856, 5 * 856));
-    // Once is enough.
+    // A later wake must not replay the log again.
     assert!(replica.wake(dayfly_engine::world::system_now_ms() + 10_000).await);
     assert_eq!(told(&replica).await, 256 + 600);
 }
@@ -181,7 +185,7 @@ async fn a_bus_keeps_of_its_log_what_fits() {
     assert!(receipts.len() == 21 && receipts.iter().all(|receipt| receipt.verdict == Verdict::Confirmed));
     assert_eq!((bus.stats().log_messages, bus.stats().log_bytes), (10, 10_000));
     let mut reader = bus.read_log().await.expect("there is a log");
-    // What comes after it was opened is not its concern.
+    // The reader must skip messages published after it was opened.
     link.publish(vec![frame(21, Route::Log, b"late")]);
     let bodies = reader.next().await.expect("a bus does not fail").expect("there are messages");
     assert!(bodies.iter().map(|body| body[0]).eq(10..20), "{bodies:?}");
@@ -194,11 +198,12 @@ async fn a_bus_keeps_of_its_log_what_fits() {
     assert!(matches!(without.read_log().await, Err(BrokerError::Refused(_))));
 }
 
-/// Two replicas of which the first, which has moods, combines what the second has written.
+/// Starts replicas `a` and `b`, and lets `a` receive a write from `b` as the combiner. Only `a` is
+/// affected by broker faults.
 async fn combine(cluster: &mut Cluster) -> (Replica, Replica) {
     cluster.options.config.combine_above = 0;
     cluster.options.config.combine_ms = 100;
-    // The first to come is the active one.
+    // The first replica to attach becomes the active combiner.
     let a = cluster.start("a").await;
     let b = cluster.start_well("b").await;
     shows(&b, "/v1/status", r#""complete":true"#).await;
@@ -231,7 +236,8 @@ async fn what_a_combiner_passed_on_is_forgotten() {
     assert!(a.quiet(PATIENCE).await, "the combiner publishes all shares");
     a.kill();
     a.ended().await;
-    // Whoever is left would be given it.
+    // A new connection becomes the combiner, and would receive any delta that `a` had not
+    // acknowledged.
     let mut stranger = cluster.stranger();
     let quiet = Instant::now();
     while quiet.elapsed() < Duration::from_millis(500) {

@@ -1,4 +1,4 @@
-//! A bus that has moods, the replicas on it, and how they are asked.
+//! An in-process broker with switchable faults, and helpers that start and query replicas on it.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -14,7 +14,7 @@ use dayfly_engine::{
 
 use crate::guest;
 
-/// Long enough for anything that is awaited, on a machine that does other things too.
+/// Timeout for expected events, generous enough for a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 pub const VISITS: &str = "/v1/data/pncounter/visits";
 
@@ -24,18 +24,18 @@ pub fn runtime() -> Runtime {
     RUNTIME.get_or_init(|| Runtime::new(&guest::replica_component(), limits).expect("it compiles")).clone()
 }
 
-/// What ails a broker.
+/// Fault switches and call counters, shared by a `FaultyBroker` and its connections.
 #[derive(Default)]
 pub struct Mood {
-    /// It cannot be reached.
+    /// If set, attempts to connect fail with `BrokerError::Unreachable`.
     pub away: AtomicBool,
-    /// It takes everything and never says so.
+    /// If set, frames are still published, but their confirms are dropped.
     pub mute: AtomicBool,
-    /// A link that is asked for a sign of life gives none.
+    /// If set, a liveness check breaks the connection.
     pub lifeless: AtomicBool,
-    /// How often it was asked for one.
+    /// Number of liveness checks on all connections.
     pub probes: AtomicUsize,
-    /// How often its log was opened.
+    /// Number of attempts to open the broker log.
     pub opened: AtomicUsize,
 }
 
@@ -45,7 +45,7 @@ impl Mood {
     }
 }
 
-/// A bus that has moods.
+/// A `Bus` wrapper that injects the faults selected in `faults`.
 #[derive(Clone)]
 pub struct Moody {
     pub bus: Bus,
@@ -59,7 +59,7 @@ pub struct MoodyLink {
 }
 
 pub fn unreachable_broker() -> BrokerError {
-    BrokerError::Unreachable("it is moody".to_owned())
+    BrokerError::Unreachable("injected fault".to_owned())
 }
 
 impl Broker for Moody {
@@ -73,7 +73,8 @@ impl Broker for Moody {
         })
     }
 
-    /// The first two times something goes wrong: at once, and after the first messages.
+    /// Opens the broker log. The first call fails, the second returns a reader that fails after one
+    /// batch, and later calls succeed.
     fn read_log(&self) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>> {
         Box::pin(async move {
             match self.mood.opened.fetch_add(1, Ordering::SeqCst) {
@@ -85,7 +86,7 @@ impl Broker for Moody {
     }
 }
 
-/// A log of which only the first batch can be read.
+/// A broker log reader that fails after its first batch.
 pub struct CutShort(Option<Box<dyn LogReader>>);
 
 impl LogReader for CutShort {
@@ -150,7 +151,7 @@ impl Link for MoodyLink {
     }
 }
 
-/// A bus with moods, and the options of the replicas on it.
+/// A `FaultyBroker` and the options for the replicas that a test starts on it.
 pub struct Cluster {
     pub broker: Moody,
     pub options: ReplicaOptions,
@@ -167,12 +168,13 @@ impl Cluster {
         &self.broker.mood
     }
 
-    /// A replica whose broker has moods.
+    /// Starts a replica that is affected by the broker's fault switches.
     pub async fn start(&self, name: &str) -> Replica {
         self.start_on(Arc::new(self.broker.clone()), name).await
     }
 
-    /// A replica on the same bus that nothing ails.
+    /// Starts a replica directly on the underlying bus, so that the fault switches do not affect
+    /// it.
     pub async fn start_well(&self, name: &str) -> Replica {
         self.start_on(Arc::new(self.broker.bus.clone()), name).await
     }
@@ -180,17 +182,18 @@ impl Cluster {
     pub async fn start_on(&self, broker: Arc<dyn Broker>, name: &str) -> Replica {
         let mut options = self.options.clone();
         options.config.name = Some(name.to_owned());
-        // The first is the founder.
+        // Replica `a` creates the cluster, so it has no peer to bootstrap from.
         options.config.bootstrap_ms = if name == "a" { 0 } else { 1_000 };
         Replica::start(&runtime(), broker, SystemWorld, options).await.expect("it starts")
     }
 
-    /// A connection of nobody, to publish by hand.
+    /// Opens a bus connection without a replica, for publishing and receiving frames directly.
     pub fn stranger(&self) -> BusLink {
         self.broker.bus.connect(&Attachment { name: "stranger".to_owned(), retention_ms: 60_000 })
     }
 
-    /// Breaks a replica's link, and lets it make no other.
+    /// Cuts the connection of replica `name` and makes the broker unreachable, so that it cannot
+    /// reconnect.
     pub fn go_away(&self, name: &str) {
         Mood::set(&self.mood().away, true);
         assert!(self.broker.bus.cut(name));
@@ -213,7 +216,7 @@ pub fn request(method: &str, path: &str, body: &str) -> Request {
 
 pub async fn call(replica: &Replica, method: &str, path: &str, body: &str) -> Response {
     let answer = tokio::time::timeout(PATIENCE, replica.invoke(request(method, path, body))).await;
-    answer.expect("it answers in time").expect("it answers")
+    answer.expect("the replica responds in time").expect("the replica responds")
 }
 
 pub async fn increment(replica: &Replica) -> Response {
@@ -239,5 +242,5 @@ pub async fn shows(replica: &Replica, path: &str, wanted: &str) {
 pub async fn report(replica: &Replica, wanted: impl FnMut(&Report) -> bool) -> Report {
     let mut report = replica.watch();
     let found = tokio::time::timeout(PATIENCE, report.wait_for(wanted)).await;
-    found.expect("it comes in time").expect("the replica tells").clone()
+    found.expect("it comes in time").expect("the report channel is open").clone()
 }

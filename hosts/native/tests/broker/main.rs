@@ -1,10 +1,11 @@
-//! What the commands that need a broker say when there is none, or when nobody can be asked.
+//! Tests the exit codes and messages of `doctor`, `purge`, `node` and `up` when the broker is
+//! unreachable or there is no terminal to prompt on.
 
 use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-/// Nothing listens at port 1, which is reserved.
+/// A broker URL that refuses connections, since nothing listens on the reserved port 1.
 const NOBODY: &str = "amqp://me:secret@127.0.0.1:1/";
 
 fn run(args: &[&str]) -> Output {
@@ -36,7 +37,7 @@ fn purge_does_nothing_unasked_where_nobody_can_be_asked() {
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     assert!(text(&output.stderr).contains("--yes"), "{output:?}");
     let output = run(&["purge", "--broker", NOBODY, "--cluster", "c", "--yes"]);
-    assert_eq!(output.status.code(), Some(3), "it was not refused, but there is nobody: {output:?}");
+    assert_eq!(output.status.code(), Some(3), "the broker is unreachable: {output:?}");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! `get`, `update`, `delete`, `keys`, `members`, `status`.
+//! Tests the client commands `get`, `update`, `delete`, `keys`, `members` and `status` against a
+//! mock cluster.
 
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
@@ -111,7 +112,7 @@ fn nobody_there_is_told_with_what_to_do() {
 
 #[test]
 fn a_cluster_that_does_not_answer_is_not_waited_for_forever() {
-    // Takes connections and never answers.
+    // This listener lets clients connect but never responds.
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     let begun = Instant::now();
@@ -224,7 +225,7 @@ fn a_replica_that_is_being_filled_is_told() {
 #[test]
 fn what_is_not_dayfly_is_told() {
     let cluster = Cluster::start();
-    // The path leads to another place of the same server.
+    // A wrong base path reaches the mock server, but none of its routes.
     run(&format!("{}/other", cluster.url()), &["status"]).failed(1, &["no_such_path"]);
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));

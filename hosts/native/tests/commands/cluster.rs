@@ -1,5 +1,5 @@
-//! A cluster as far as its client can see: an HTTP server in this process that answers as `docs/reference/http-api.md` says, keeps
-//! values in memory, and fails as it is told to.
+//! A mock cluster for the client command tests. It is an in-process HTTP server that implements
+//! part of `docs/reference/http-api.md`, keeps values in memory, and injects scripted faults.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -13,42 +13,43 @@ use axum::http::HeaderMap;
 use axum::response::Response;
 use serde_json::{Value, json};
 
-/// How the next request shall fail.
+/// A fault that the mock cluster injects into one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// No fault: this one is answered as it should be.
+    /// Handles the request normally.
     None,
-    /// 503 `busy`.
+    /// Returns 503 `busy` without applying the request.
     Busy,
-    /// 503 `no_rights`.
+    /// Returns 503 `no_rights` without applying the request.
     NoRights,
-    /// 409 `insufficient`.
+    /// Returns 409 `insufficient` without applying the request.
     Insufficient,
-    /// 503 `not_yet`.
+    /// Returns 503 `not_yet` without applying the request.
     NotYet,
-    /// 503 `no_replica`: nobody is awake.
+    /// Returns a retryable 503 `no_replica`, as when no replica is awake.
     Nobody,
-    /// 503 `no_replica`: the replica was lost; nothing was applied.
+    /// Returns 503 `no_replica`, as if the replica died before applying the request.
     LostBefore,
-    /// 503 `no_replica`: the replica was lost; what it was sent is applied so many milliseconds later.
+    /// Returns 503 `no_replica` as if the replica died, then applies the request after this many
+    /// milliseconds.
     LostLate(u64),
-    /// Applied, and then 503 `no_replica`: the replica was lost.
+    /// Applies the request, then returns 503 `no_replica` as if the replica died.
     Lost,
-    /// Applied, and then 503 `unconfirmed`.
+    /// Applies the request, then returns 503 `unconfirmed`.
     Unconfirmed,
-    /// The connection is closed; nothing was applied.
+    /// Closes the connection without applying the request.
     BreakBefore,
-    /// Applied, and then the connection is closed.
+    /// Applies the request, then closes the connection without responding.
     BreakAfter,
-    /// 400 `bad_context`.
+    /// Returns 400 `bad_context`, as when a session token names too many writers.
     TokenFull,
-    /// 507 `store_full`.
+    /// Returns 507 `store_full` without applying the request.
     StoreFull,
-    /// No answer for longer than any test waits; nothing is applied.
+    /// Does not apply the request, and delays the response for longer than any test waits.
     Silence,
 }
 
-/// A request as it came.
+/// An HTTP request that the mock cluster received.
 #[derive(Clone, Debug)]
 pub struct Seen {
     pub line: String,
@@ -62,29 +63,31 @@ impl Seen {
     }
 }
 
-/// What the cluster holds.
+/// The mock cluster's data, request log and scripted faults.
 #[derive(Debug, Default)]
 pub struct Inside {
     pub data: BTreeMap<(String, String), Value>,
     pub seen: Vec<Seen>,
-    /// Taken one by one by each `POST`; when there are none left, there is no fault.
+    /// Faults for the next `POST` requests, one per request. Requests succeed once the queue is
+    /// empty.
     pub faults: VecDeque<Fault>,
-    /// The same for each batch that is only checked.
+    /// Faults for the next validation-only batches, one per request.
     pub check_faults: VecDeque<Fault>,
-    /// The same for each `GET` of a key.
+    /// Faults for the next reads of a key, one per request.
     pub read_faults: VecDeque<Fault>,
-    /// The same for each `GET` of the status that names what must have been seen.
+    /// Faults for the next `GET /v1/status` requests that have a `dayfly-after` header, one per
+    /// request.
     pub status_faults: VecDeque<Fault>,
-    /// How many operations a batch may hold, if less than 10,000.
+    /// Maximum number of operations per batch. `None` means 10,000.
     pub most_operations: Option<usize>,
-    /// How long each `POST` takes.
+    /// Delay before each `POST` is handled, except for validation-only batches.
     pub delay: Duration,
-    /// Whether the replica is still being filled.
+    /// If set, responses carry `dayfly-complete: false`, as from a bootstrapping replica.
     pub incomplete: bool,
     writes: u64,
 }
 
-/// A running cluster. It ends with the test's process.
+/// A handle to a running mock cluster. The server runs until the test process exits.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     address: SocketAddr,
@@ -94,7 +97,7 @@ pub struct Cluster {
 type Refused = (u16, &'static str, String);
 
 impl Cluster {
-    /// Starts one on a free port.
+    /// Starts a mock cluster on a free loopback port.
     pub fn start() -> Self {
         let inside = Arc::new(Mutex::new(Inside::default()));
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
@@ -124,29 +127,30 @@ impl Cluster {
         self.inside().data.get(&(type_name.to_owned(), key.to_owned())).cloned()
     }
 
-    /// The faults of the next readings of keys.
+    /// Queues `faults` for the next reads of a key.
     pub fn fail_reads(&self, faults: impl IntoIterator<Item = Fault>) {
         self.inside().read_faults.extend(faults);
     }
 
-    /// The readings of keys that came.
+    /// Returns the key read requests received so far.
     pub fn reads(&self) -> Vec<Seen> {
         self.inside().seen.iter().filter(|seen| seen.line.starts_with("GET /v1/data/")).cloned().collect()
     }
 
-    /// The faults of the next writes.
+    /// Queues `faults` for the next write requests.
     pub fn fail(&self, faults: impl IntoIterator<Item = Fault>) {
         self.inside().faults.extend(faults);
     }
 
-    /// The batches that came to be applied, as lists of operations.
+    /// Returns the batch requests received so far, except validation-only batches.
     pub fn batches(&self) -> Vec<Seen> {
         let applied = |seen: &&Seen| seen.line == "POST /v1/batch" && !is_check(&seen.body);
         self.inside().seen.iter().filter(applied).cloned().collect()
     }
 }
 
-/// Whether a batch is sent only to see what is bad in it: its last operation is none.
+/// Returns whether `body` is a validation-only batch. The loader ends these with an invalid `null`
+/// operation, so that nothing is applied.
 fn is_check(body: &str) -> bool {
     body.ends_with(",null]")
 }
@@ -192,7 +196,8 @@ async fn answer(State(cluster): State<Cluster>, request: Request) -> Response {
         }
         Fault::TokenFull => refuse(400, "bad_context", "more than 16 writers"),
         Fault::StoreFull => refuse(507, "store_full", "operation 0: the store is full"),
-        // Unwinding out of a handler closes the connection; this way nothing is printed.
+        // Unwinding out of the handler closes the connection. Unlike `panic!`, `resume_unwind`
+        // prints nothing.
         Fault::BreakBefore => std::panic::resume_unwind(Box::new(())),
         Fault::Silence => {
             drop(inside);
@@ -228,7 +233,7 @@ async fn answer(State(cluster): State<Cluster>, request: Request) -> Response {
         }
         Err((status, code, message)) => {
             response = response.status(status);
-            // As the hosts do: what may have been applied is not to be repeated.
+            // Like the real hosts, omit `retry-after` if the write may have been applied.
             let in_doubt = [Fault::Lost, Fault::LostBefore, Fault::Unconfirmed].contains(&fault);
             if status == 503 && !in_doubt && !matches!(fault, Fault::LostLate(_)) {
                 response = response.header("retry-after", "1");
@@ -240,7 +245,7 @@ async fn answer(State(cluster): State<Cluster>, request: Request) -> Response {
 }
 
 impl Inside {
-    /// Answers a request; null is 204.
+    /// Handles a request and returns the response body. `Value::Null` stands for 204 No Content.
     fn answer(&mut self, method: &str, path: &str, query: &str, body: &str) -> Result<Value, Refused> {
         let parameter = |name: &str| {
             query
@@ -300,7 +305,7 @@ impl Inside {
         }
     }
 
-    /// All or none.
+    /// Applies a batch atomically: if any operation fails, the data is unchanged.
     fn batch(&mut self, body: &str) -> Result<Value, Refused> {
         let operations: Vec<Value> = serde_json::from_str(body).map_err(|e| (400, "bad_json", e.to_string()))?;
         let most = self.most_operations.unwrap_or(10_000);
@@ -327,7 +332,7 @@ impl Inside {
     }
 }
 
-/// The value after an operation.
+/// Returns the result of applying `operation` to `value`, which is `None` for a new key.
 fn applied(value: Option<&Value>, type_name: &str, operation: &Value) -> Result<Value, Refused> {
     let (verb, argument) = match operation.as_object().map(|members| members.iter().collect::<Vec<_>>()).as_deref() {
         Some([(verb, argument)]) => (verb.as_str(), *argument),
@@ -367,7 +372,7 @@ fn applied(value: Option<&Value>, type_name: &str, operation: &Value) -> Result<
     }
 }
 
-/// A percent-encoded text, decoded.
+/// Decodes a percent-encoded URL component.
 fn decoded(text: &str) -> String {
     percent_encoding::percent_decode_str(text).decode_utf8().expect("the client sends UTF-8").into_owned()
 }

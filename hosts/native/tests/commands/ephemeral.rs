@@ -1,4 +1,5 @@
-//! `load --mark` into a real cluster whose replicas are killed at random.
+//! Tests that `load --mark` applies each operation exactly once on a real cluster whose replicas
+//! are killed at random.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -9,10 +10,10 @@ use serde_json::{Value, json};
 
 use crate::program::{TemporaryFile, end, program, run, signal};
 
-/// Operations of the file.
+/// Number of operations in the generated input file.
 const OPERATIONS: u64 = 20_000;
 
-/// A `dayfly up` that is ended with this value.
+/// A `dayfly up` process and its URL. The process is killed on drop.
 struct Up(Child, String);
 
 impl Up {
@@ -23,12 +24,13 @@ impl Up {
         let mut first = String::new();
         out.read_line(&mut first).expect("it says that it listens");
         let url = serde_json::from_str::<Value>(&first).expect("JSON")["listening"].as_str().expect("a URL").to_owned();
-        // What it says later is read and dropped, so that it is never held up.
+        // Discard further output, so that the process never blocks on a full pipe.
         std::thread::spawn(move || out.lines().map_while(Result::ok).for_each(drop));
         Self(child, url)
     }
 
-    /// The value of a key as a complete replica has it; null if there is none.
+    /// Returns the value of a key, or `Value::Null` if it does not exist. Retries until a fully
+    /// bootstrapped replica responds.
     fn value(&self, type_name: &str, key: &str) -> Value {
         let begun = Instant::now();
         loop {
@@ -47,7 +49,7 @@ impl Up {
 
 impl Drop for Up {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may already have exited, so errors are ignored.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -73,12 +75,12 @@ fn replicas_die_and_the_loader_too_and_every_operation_counts_once() {
     let founders: Value = run(&up.1, &["members", "--json"]).json();
     let founders = founders["members"].as_array().expect("a list");
     assert_eq!(founders.len(), 8, "{founders:?}");
-    // Small batches, so that a replica is often killed with one under way.
+    // Use small batches, so that replicas are often killed while a batch is in flight.
     let args = ["load", file.path(), "--batch", "20", "--mark", "loaded", "--settle", "2", "--json"];
     let child = program(&up.1, &args).spawn().expect("the program can be started");
     let begun = Instant::now();
     while up.value("maxregister", "loaded").as_u64().unwrap_or(0) < OPERATIONS / 4 {
-        assert!(begun.elapsed() < Duration::from_secs(120), "it does not get on");
+        assert!(begun.elapsed() < Duration::from_secs(120), "the load makes no progress");
     }
     signal(child.id(), "KILL");
     drop(child.wait_with_output().expect("it can be waited for"));

@@ -1,4 +1,5 @@
-//! `load`.
+//! Tests `dayfly load` against a mock cluster: batching, ordering, invalid lines, retries and
+//! interruption.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -11,12 +12,12 @@ use serde_json::{Value, json};
 use crate::cluster::{Cluster, Fault, Seen};
 use crate::program::{TemporaryFile, end, program, run, run_with_input, signal};
 
-/// So many increments of one counter, a line each.
+/// Returns `count` input lines that each increment the counter `n` by one.
 fn increments(count: usize) -> String {
     "{\"type\":\"gcounter\",\"key\":\"n\",\"increment\":1}\n".repeat(count)
 }
 
-/// So many settings of one register, to the number of the line.
+/// Returns `count` input lines that each set the register `r` to the line number.
 fn settings(count: usize) -> String {
     (1..=count).map(|line| format!("{{\"type\":\"lwwregister\",\"key\":\"r\",\"set\":{line}}}\n")).collect()
 }
@@ -75,7 +76,8 @@ fn a_table_is_loaded_as_its_rows_say() {
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(3)));
     assert_eq!(cluster.value("lwwregister", "r"), Some(json!("a; b")));
 
-    // In a file all rows are checked before any is sent.
+    // With a file, all rows are validated before any is sent, so the valid rows must not be
+    // applied.
     let file = TemporaryFile::with("table.csv", &format!("{table}gcounter;n;increment;x\r\n"));
     run(&cluster.url(), &["load", file.path()]).failed(1, &["line 4", "`x`"]);
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(3)));
@@ -149,7 +151,8 @@ fn bad_lines_are_passed_over_if_the_user_says_so() {
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(4)));
 }
 
-/// What a user meets who corrects a file and gives the same command again.
+/// A user who corrects a rejected file and reruns the same command must not get any line applied
+/// twice.
 #[test]
 fn a_file_with_bad_lines_is_not_begun_and_once_corrected_every_line_counts_once() {
     let good = increments(1);
@@ -217,9 +220,9 @@ fn a_run_ends_well_only_if_a_complete_replica_has_what_it_wrote() {
         let cluster = Cluster::start();
         cluster.inside().status_faults.extend([Fault::NotYet, Fault::Nobody, Fault::BreakBefore]);
         run_with_input(&cluster.url(), &args, &increments(30)).failed(0, &[]);
-        assert!(cluster.inside().status_faults.is_empty(), "it was asked until a replica had all");
+        assert!(cluster.inside().status_faults.is_empty(), "the status is polled until a replica has all writes");
         let asked = |seen: &&Seen| seen.line == "GET /v1/status" && seen.header("dayfly-after").is_some();
-        let last = cluster.inside().seen.iter().rfind(asked).cloned().expect("it was asked");
+        let last = cluster.inside().seen.iter().rfind(asked).cloned().expect("the status was requested");
         assert!(last.header("dayfly-after").is_some_and(|token| token.contains('w')));
 
         cluster.inside().status_faults.extend([Fault::NotYet; 1000]);
@@ -228,7 +231,7 @@ fn a_run_ends_well_only_if_a_complete_replica_has_what_it_wrote() {
         assert!(!ran.err.contains("resume with"), "{ran:?}");
         assert_eq!(ran.json()["complete"], json!(false));
     }
-    // Who is still being filled cannot say that.
+    // A bootstrapping replica cannot confirm that the cluster has all writes.
     let cluster = Cluster::start();
     cluster.inside().incomplete = true;
     let ran = run_with_input(&cluster.url(), &["load", "-", "--retry", "0.3"], &increments(30));
@@ -331,7 +334,8 @@ fn counters_in_doubt_end_the_run_and_it_says_where_to_go_on() {
         );
         assert_eq!(cluster.value("gcounter", "n"), Some(json!(applied)), "{fault:?}");
         assert_eq!(ran.json()["in_doubt"], json!([[11, 20]]));
-        // The reader of that line looks whether they were.
+        // Follow the message's advice: resume at the line that matches whether the batch was
+        // applied.
         let from = if applied == 20 { "21" } else { "11" };
         run(&cluster.url(), &["load", file.path(), "--from-line", from]).failed(0, &[]);
         assert_eq!(cluster.value("gcounter", "n"), Some(json!(30)), "{fault:?}");
@@ -404,7 +408,8 @@ fn what_other_connections_overtook_is_told_as_a_gap() {
     assert_eq!(ran.code, 5, "{ran:?}");
     let summary = ran.json();
     let applied = cluster.value("gcounter", "n").and_then(|n| n.as_u64()).expect("some were applied");
-    // What is told as not done, done now: every line is applied once.
+    // The applied lines, the reported gaps and the lines from `next_line` on must add up to the
+    // whole input.
     let doubt = summary["in_doubt"].as_array().expect("a list");
     assert_eq!(doubt.len(), 1, "{summary}");
     let gaps: u64 = summary["gaps"]
@@ -470,7 +475,7 @@ fn lines_that_come_slowly_do_not_wait_for_a_full_batch() {
             std::thread::sleep(Duration::from_millis(5));
         }
     }
-    // An interruption ends it although its input goes on.
+    // SIGINT must stop the loader even though its stdin is still open.
     signal(child.id(), "INT");
     let ran = end(child);
     ran.failed(130, &["every line before 4 is done"]);

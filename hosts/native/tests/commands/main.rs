@@ -1,5 +1,5 @@
-//! The commands of the client, as their users see them: the program itself is run against a cluster that answers as
-//! `docs/reference/http-api.md` says and fails as it is told to.
+//! End-to-end tests of the client commands. Most run the `dayfly` binary against a mock cluster
+//! that follows `docs/reference/http-api.md` and injects faults.
 
 mod client;
 mod cluster;

@@ -1,4 +1,5 @@
-//! `load --mark`: doubts that are resolved, and runs that go on by themselves.
+//! Tests `load --mark`, which stores the last loaded line number (the mark) with each batch. The
+//! loader reads the mark to learn whether an in-doubt batch was applied, and to resume a load.
 
 use std::time::{Duration, Instant};
 
@@ -7,28 +8,28 @@ use serde_json::{Value, json};
 use crate::cluster::{Cluster, Fault};
 use crate::program::{Ran, TemporaryFile, end, program, run, run_with_input, signal};
 
-/// So many increments of one counter by 1, a line each.
+/// Returns `count` input lines that each increment the counter `n` by one.
 fn increments(count: usize) -> String {
     "{\"type\":\"gcounter\",\"key\":\"n\",\"increment\":1}\n".repeat(count)
 }
 
-/// Loads these lines, ten a batch, with the mark `m` and a short settling time.
+/// Loads `lines` in batches of ten, with the mark key `m` and `--settle 0.3`.
 fn load(cluster: &Cluster, lines: &str, more: &[&str]) -> Ran {
     let args = ["load", "-", "--batch", "10", "--mark", "m", "--settle", "0.3", "--json"];
     run_with_input(&cluster.url(), &[&args[..], more].concat(), lines)
 }
 
-/// The value of the counter, and where the mark is.
+/// Returns the values of the counter `n` and the mark `m`.
 fn state(cluster: &Cluster) -> (Option<Value>, Option<Value>) {
     (cluster.value("gcounter", "n"), cluster.value("maxregister", "m"))
 }
 
-/// What [`state`] gives then.
+/// Builds the expected result of [`state`] from a counter value and a mark.
 fn at(counter: u64, mark: u64) -> (Option<Value>, Option<Value>) {
     (Some(json!(counter)), Some(json!(mark)))
 }
 
-/// Asserts how many doubts the summary counts.
+/// Asserts how many in-doubt batches the summary reports as applied and as lost.
 #[track_caller]
 fn doubts(ran: &Ran, applied: u64, lost: u64) {
     let summary = ran.json();
@@ -59,7 +60,8 @@ fn a_batch_in_doubt_that_was_applied_is_not_sent_again() {
         doubts(&ran, 1, 0);
         assert_eq!(state(&cluster), at(30, 30), "{fault:?}");
         assert_eq!(cluster.batches().len(), 3, "{fault:?}");
-        // It was asked of replicas that have seen what was confirmed before.
+        // The mark must be read with the session token of the last acknowledged batch, so that it
+        // is not stale.
         let reads = cluster.reads();
         let last = reads.last().expect("it was read");
         assert_eq!((last.line.as_str(), last.header("dayfly-after")), ("GET /v1/data/maxregister/m", Some("w1")));
@@ -70,7 +72,7 @@ fn a_batch_in_doubt_that_was_applied_is_not_sent_again() {
 fn a_batch_in_doubt_that_was_lost_is_sent_again_once_the_settling_time_is_over() {
     for fault in [Fault::LostBefore, Fault::BreakBefore] {
         let cluster = Cluster::start();
-        // The first batch of all, and the same one twice.
+        // Lose the first batch once and the second batch twice.
         cluster.fail([fault, Fault::None, fault, fault]);
         let begun = Instant::now();
         let ran = load(&cluster, &increments(30), &[]);
@@ -78,7 +80,7 @@ fn a_batch_in_doubt_that_was_lost_is_sent_again_once_the_settling_time_is_over()
         doubts(&ran, 0, 3);
         assert_eq!(state(&cluster), at(30, 30), "{fault:?}");
         assert_eq!(cluster.batches().len(), 6, "{fault:?}");
-        // Once at the begin, and for each doubt.
+        // The loader waits for the 300 ms settle time once at the start and once per lost batch.
         assert!(begun.elapsed() >= Duration::from_millis(4 * 300), "{fault:?}: {:?}", begun.elapsed());
         assert_eq!(ran.json()["in_doubt"], json!([]));
     }
@@ -96,7 +98,8 @@ fn settling_does_not_use_up_the_time_of_trying_again() {
     assert_eq!(state(&cluster), at(10, 10));
 }
 
-/// Loads 30 increments; acts when the second batch has come, before it is answered.
+/// Loads 30 increments, and calls `act` after the second batch has arrived but before the mock
+/// cluster responds to it.
 fn load_and_act(cluster: &Cluster, more: &[&str], act: impl FnOnce()) -> Ran {
     cluster.inside().delay = Duration::from_millis(200);
     std::thread::scope(|scope| {
@@ -139,7 +142,7 @@ fn readings_of_replicas_that_know_too_little_do_not_count() {
             5,
             &["lines 11 to 20 sent, but the outcome is unknown", "the mark cannot resolve the outcome", part],
         );
-        assert_eq!(cluster.batches().len(), 2, "it is not sent again unseen");
+        assert_eq!(cluster.batches().len(), 2, "a batch with an unknown outcome is not resent");
     }
 }
 
@@ -202,7 +205,7 @@ fn a_run_goes_on_behind_the_mark() {
     let ran = run(&cluster.url(), &args);
     ran.failed(0, &["mark a/b c: lines up to 25 are done, resuming after them"]);
     assert_eq!((&ran.json()["lines"], &ran.json()["next_line"]), (&json!(20), &json!(46)));
-    // Nothing is left; nor is there up to an earlier line.
+    // A rerun has nothing left to load, even with a `--to-line` before the mark.
     for more in [&[][..], &["--to-line", "30"]] {
         let ran = run(&cluster.url(), &[&args[..], more].concat());
         ran.failed(0, &["lines up to 45 are done"]);
@@ -242,7 +245,7 @@ fn the_mark_of_another_file_is_told() {
         load(&cluster, &increments(30), &[]).failed(2, &["--mark m: its value", "not a line number"]);
     }
     assert_eq!(cluster.batches().len(), before, "nothing was sent");
-    // Something else lifts it while the run lasts.
+    // The loader must notice if another write raises the mark during the load.
     let cluster = Cluster::start();
     cluster.fail([Fault::Lost]);
     let foreign = "{\"type\":\"maxregister\",\"key\":\"m\",\"set\":99}\n";
@@ -256,7 +259,8 @@ fn bad_lines_do_not_move_the_mark_of_their_batch() {
     let last = "{\"type\":\"gcounter\",\"key\":\"n\",\"increment\":-1}\n";
     let lines = format!("{}{wrong}no JSON\n{}{last}{}", increments(3), increments(4), increments(10));
     let cluster = Cluster::start();
-    // Refused, refused for the next line, and then lost; the batch without them is lost once more.
+    // The first batch takes four attempts: two are rejected for an invalid line each, one is lost,
+    // and the last is applied but gets no response.
     cluster.fail([Fault::None, Fault::None, Fault::LostBefore, Fault::Lost]);
     let ran = load(&cluster, &lines, &["--skip-bad"]);
     ran.failed(1, &["line 4: a gcounter has no decrement", "line 5: not a JSON", "line 10: not a value for increment"]);
@@ -267,7 +271,7 @@ fn bad_lines_do_not_move_the_mark_of_their_batch() {
     let mark = "{\"key\":\"m\",\"set\":11,\"type\":\"maxregister\"}]";
     assert!(bodies[..4].iter().all(|body| body.ends_with(mark)), "{bodies:?}");
 
-    // The parts of a batch that is too large have marks of their own, and so has what stands before a bad line.
+    // Each half of a split batch sets its own mark. So do the lines before an invalid line.
     let cluster = Cluster::start();
     cluster.inside().most_operations = Some(6);
     load(&cluster, &increments(10), &[]).failed(0, &[]);
@@ -309,5 +313,5 @@ fn what_does_not_go_with_a_mark_is_refused() {
         let ran = run(&cluster.url(), &[&["load", "-"], mark, more].concat());
         ran.failed(2, &[part]);
     }
-    assert!(cluster.inside().seen.is_empty(), "nothing was asked");
+    assert!(cluster.inside().seen.is_empty(), "no request was sent");
 }

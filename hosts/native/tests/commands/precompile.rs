@@ -1,4 +1,5 @@
-//! `precompile`.
+//! Tests `dayfly precompile`, which compiles the component to a machine code artifact ahead of
+//! time.
 
 use std::fs;
 use std::path::Path;
@@ -8,7 +9,8 @@ use dayfly_engine::{Limits, Runtime, SystemWorld, usual_config};
 
 use crate::program::run;
 
-/// It makes the folder, runs elsewhere as it is, and comes out alike each time.
+/// The command creates the output directory, its output is reproducible, and another process can
+/// run the artifact.
 #[test]
 fn what_is_precompiled_runs_without_being_compiled() {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("precompiled");
@@ -21,9 +23,10 @@ fn what_is_precompiled_runs_without_being_compiled() {
     assert!(told.contains(&code.len().to_string()), "{told}");
     assert!(told.contains(&Artefact::hash_in(&first).expect("it was written")), "{told}");
 
-    // SAFETY: the program made it, and nobody else writes there.
+    // SAFETY: `dayfly precompile` just wrote the artifact, and nothing else writes to this
+    // directory.
     let runtime = unsafe { Runtime::map(&first, Limits { instances: 1, ..Limits::default() }) }.expect("it loads");
-    let mut instance = runtime.instantiate(SystemWorld).expect("there is room");
+    let mut instance = runtime.instantiate(SystemWorld).expect("an instance slot is free");
     let mut config = usual_config("c");
     config.component_hash = runtime.component_hash().to_owned();
     instance.start(&config).expect("it starts");
@@ -32,7 +35,7 @@ fn what_is_precompiled_runs_without_being_compiled() {
 #[test]
 fn a_folder_that_cannot_be_made_is_named() {
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join("precompiled-file");
-    fs::write(&file, "no folder").expect("it is written");
+    fs::write(&file, "not a directory").expect("it is written");
     run("", &["precompile", file.to_str().expect("UTF-8")]).failed(1, &["cannot write", "precompiled-file"]);
     run("", &["precompile", "--target", "z80", "x"]).failed(2, &["x86_64, arm64"]);
     run("", &["precompile"]).failed(2, &["<DIR>"]);

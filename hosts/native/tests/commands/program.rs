@@ -1,10 +1,10 @@
-//! The program, run as its users run it.
+//! Helpers that run the `dayfly` binary as a child process and check its output.
 
 use dayfly_test_support::ScratchPath;
 use std::io::Write;
 use std::process::{Child, Command, Output, Stdio};
 
-/// What a run of the program left.
+/// The exit code, stdout and stderr of a finished `dayfly` process.
 #[derive(Debug)]
 pub struct Ran {
     pub code: i32,
@@ -21,20 +21,21 @@ impl Ran {
         }
     }
 
-    /// The output, of a run that must have gone well and said nothing else.
+    /// Asserts that the process exited with code 0 and an empty stderr, and returns its stdout.
     #[track_caller]
     pub fn ok(self) -> String {
         assert_eq!((self.code, self.err.as_str()), (0, ""), "{self:?}");
         self.out
     }
 
-    /// The output as JSON.
+    /// Parses stdout as JSON.
     #[track_caller]
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
-    /// Asserts the exit code and that stderr has all of these parts.
+    /// Asserts that the exit code is `code`, which may be 0, and that stderr contains each of
+    /// `parts`.
     #[track_caller]
     pub fn failed(&self, code: i32, parts: &[&str]) {
         assert_eq!(self.code, code, "{self:?}");
@@ -44,25 +45,25 @@ impl Ran {
     }
 }
 
-/// The program with these arguments, asking the cluster at this URL.
+/// Builds a `dayfly` command with `args` that connects to the cluster at `url`.
 pub fn program(url: &str, args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dayfly"));
     command.args(args).env("DAYFLY_URL", url).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 
-/// Runs it to its end.
+/// Runs `dayfly` with `args` against the cluster at `url`, and waits for it to exit.
 pub fn run(url: &str, args: &[&str]) -> Ran {
     Ran::from(program(url, args).output().expect("the program can be started"))
 }
 
-/// Runs it to its end, with this on its standard input.
+/// Runs `dayfly` with `input` on its stdin, and waits for it to exit.
 pub fn run_with_input(url: &str, args: &[&str], input: &str) -> Ran {
     let mut child = program(url, args).stdin(Stdio::piped()).spawn().expect("the program can be started");
     let mut stdin = child.stdin.take().expect("it is piped");
     let input = input.to_owned();
     let writer = std::thread::spawn(move || {
-        // The program may end before it has read all.
+        // The process may exit before it has read all input, so a broken pipe is ignored.
         let _ = stdin.write_all(input.as_bytes());
     });
     let ran = end(child);
@@ -70,24 +71,24 @@ pub fn run_with_input(url: &str, args: &[&str], input: &str) -> Ran {
     ran
 }
 
-/// Waits for the end.
+/// Waits for `child` to exit and collects its output.
 pub fn end(child: Child) -> Ran {
     Ran::from(child.wait_with_output().expect("the program can be waited for"))
 }
 
-/// Sends a signal to a process that this test started.
+/// Sends the signal `name`, such as `INT`, to a child process of this test.
 pub fn signal(process: u32, name: &str) {
     let sent = Command::new("kill").args([&format!("-{name}"), &process.to_string()]).status();
     assert!(sent.expect("`kill` can be started").success());
 }
 
-/// A file that is deleted with this value.
+/// A temporary file that is deleted on drop.
 pub struct TemporaryFile(pub ScratchPath);
 
 impl TemporaryFile {
     pub fn with(name: &str, content: &str) -> Self {
         let path = ScratchPath::new(name);
-        std::fs::write(&path, content).expect("the folder for temporary files can be written");
+        std::fs::write(&path, content).expect("the temporary directory is writable");
         Self(path)
     }
 

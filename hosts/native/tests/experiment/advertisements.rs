@@ -1,13 +1,15 @@
-//! The advertisement counter with a view and triggers, and with bounded counters.
+//! Tests the advertisement counter experiment in two variants: with a view and triggers, and with
+//! bounded counters.
 
 use serde_json::Value;
 
 use crate::{file, printed, report};
 
-/// Each of the ten advertisements is to be shown 15 times for each of the nine replicas.
+/// Target number of impressions per advertisement: 15 for each of the nine replicas.
 const WANTED: u64 = 135;
 
-/// A small run whose clients are so fast that they compete for the last showings, and ask for more than there are.
+/// Runs a small version of the scenario `name` and returns its report. Clients are fast enough to
+/// race for the last impressions and to request more than the target.
 fn rushed(name: &str) -> Value {
     let scenario = printed(&["show", name]).replace("every_ms = 10000", "every_ms = 4");
     report(&[&file(&format!("{name}.toml"), &scenario), "--replicas", "9", "--seconds", "4"])
@@ -23,9 +25,9 @@ fn shown(report: &Value) -> Vec<u64> {
 fn triggers_withdraw_every_advertisement_at_its_bound() {
     let report = rushed("advertisement-lasp");
     let shown = shown(&report);
-    // Clients would show each 800 times if nothing were withdrawn.
+    // Without the triggers, clients would show each advertisement 800 times.
     assert!(shown.iter().all(|shown| (WANTED..2 * WANTED).contains(shown)), "{shown:?}");
-    // The two without a contract are still in the set, and not in the view.
+    // The two advertisements without a contract remain in the set, but the view filters them out.
     assert_eq!(report["figures"]["advertisements_left"], 0.0);
     assert!(report["figures"]["overcount"].as_f64() > Some(0.0), "the clients are too slow to compete: {shown:?}");
 }

@@ -1,14 +1,16 @@
-//! Counts of small runs, compared with those of when `tests/experiment/counts.toml` was last blessed. They follow from
-//! scenario, seed and component alone, so whoever changes what replicas say sees by how much.
+//! Compares the message and byte counts of small experiments with the snapshot in
+//! `tests/experiment/counts.toml`. The counts depend only on the scenario, the seed and the
+//! component, so any change to the replication traffic shows up as an exact difference.
 //!
-//! `DAYFLY_BLESS=1 cargo test --release -p dayfly --test experiment counts` writes the file anew.
+//! To update the snapshot, run `DAYFLY_BLESS=1 cargo test --release -p dayfly --test experiment
+//! counts`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use crate::report;
 
-/// What is run, and what it is called.
+/// Each run's name in the snapshot and its arguments to `dayfly experiment run`.
 const RUNS: &[(&str, &[&str])] = &[
     ("gset", &["gset"]),
     ("gmap-10", &["gmap-10"]),
@@ -20,7 +22,7 @@ const RUNS: &[(&str, &[&str])] = &[
     ("churn", &["churn"]),
 ];
 
-/// What is counted.
+/// The report figures that the snapshot records for each run.
 const FIGURES: &[&str] = &[
     "delivered_bytes",
     "delivered_elements",
@@ -38,7 +40,8 @@ const FIGURES: &[&str] = &[
     "overcount",
 ];
 
-/// What overlays are for: nobody is told anything twice (1.05 times the events of others at most), in few bytes.
+/// Checks that overlays avoid redundant traffic: they send at most 1.05 times the minimum number of
+/// elements, and stay within a byte budget.
 fn reaches_its_goals(counts: &BTreeMap<String, u64>) {
     for (count, most) in [
         ("gset-mesh.published_elements", 22_050),
@@ -80,9 +83,9 @@ fn counts_are_those_that_were_blessed() {
         .lines()
         .filter(|line| !line.starts_with('#'))
         .map(|line| {
-            let (name, count) = line.split_once(" = ").unwrap_or_else(|| panic!("{line:?} is no count"));
-            (name.to_owned(), count.parse().unwrap_or_else(|_| panic!("{line:?} is no count")))
+            let (name, count) = line.split_once(" = ").unwrap_or_else(|| panic!("{line:?} is not a count"));
+            (name.to_owned(), count.parse().unwrap_or_else(|_| panic!("{line:?} is not a count")))
         })
         .collect();
-    assert_eq!(counts, blessed, "DAYFLY_BLESS=1 writes the file anew, if that is meant to be so");
+    assert_eq!(counts, blessed, "DAYFLY_BLESS=1 updates the snapshot if the change is intended");
 }

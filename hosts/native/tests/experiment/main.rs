@@ -1,4 +1,5 @@
-//! `dayfly experiment`, run as its users run it: real replicas, a modelled world.
+//! End-to-end tests of `dayfly experiment`, which runs real replicas on a simulated network, broker
+//! and platform.
 
 mod advertisements;
 mod counts;
@@ -14,7 +15,8 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-/// A world in which much goes wrong, for a minute and a half.
+/// A scenario of about 90 simulated seconds with message loss, duplication, killed replicas and
+/// regional outages.
 const STORMY: &str = r#"
 title = "Stormy"
 warmup_s = 5
@@ -70,7 +72,7 @@ does.requests = [
 follow_every_ms = 500
 "#;
 
-/// The program's subcommand with these arguments.
+/// Builds a `dayfly experiment` command with `args`.
 fn experiment(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dayfly"));
     command.arg("experiment").args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -81,7 +83,8 @@ fn ran(args: &[&str]) -> Output {
     experiment(args).output().expect("the program can be started")
 }
 
-/// What a run printed that must go well.
+/// Runs `dayfly experiment` with `args`, asserts that it succeeds with an empty stderr, and returns
+/// its stdout.
 #[track_caller]
 fn printed(args: &[&str]) -> String {
     let output = ran(args);
@@ -89,20 +92,21 @@ fn printed(args: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
-/// The report of a run.
+/// Runs an experiment and returns its JSON report.
 #[track_caller]
 fn report(args: &[&str]) -> Value {
     serde_json::from_str(&printed(&[&["run", "--quiet", "--json"], args].concat())).expect("JSON")
 }
 
-/// A file of this test's own.
+/// Writes `text` to a temporary file named after `name`, and returns its path.
 fn file(name: &str, text: &str) -> String {
     let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("experiment-{name}"));
     fs::write(&path, text).expect("it can be written");
     path.to_str().expect("UTF-8").to_owned()
 }
 
-/// The refusal of a scenario, which must name all these.
+/// Asserts that the scenario `text` is rejected with exit code 2 and an error that contains each of
+/// `parts`.
 #[track_caller]
 fn refused(text: &str, parts: &[&str]) {
     let output = ran(&["run", &file("refused.toml", text)]);
@@ -141,10 +145,11 @@ fn nothing_is_lost_in_a_storm_but_what_the_model_loses_and_replicas_agree_after_
     let users = &report["requests"]["users"];
     assert!(users["succeeded"].as_u64() > Some(1_000), "{users}");
     assert!(report["convergence"]["count"].as_u64() > Some(20), "{}", report["convergence"]);
-    // Replicas slept while others wrote, and newcomers were filled.
+    // Check that some replicas were frozen during writes, and that new replicas bootstrapped.
     assert!(report["figures"]["staleness_asleep"].as_f64() > Some(0.0), "{}", report["figures"]);
     assert!(report["fills"]["count"].as_u64() > Some(0), "{}", report["fills"]);
-    // The accidents go on to the end, so that somebody may miss the last frame; but not for long.
+    // Faults continue until the end, so a replica may have missed the last frame. Allow two
+    // distinct state digests.
     assert!(report["figures"]["replicas_roots"].as_f64() <= Some(2.0), "{}", report["figures"]);
 }
 
@@ -170,7 +175,8 @@ fn in_a_calm_world_every_write_reaches_everyone() {
     assert_eq!(figure("replicas_roots"), 1.0);
     assert_eq!(figure("published_elements"), 70.0);
     assert_eq!(figure("delivered_to_others_elements"), 70.0 * 6.0);
-    // Two ways of 0.25 ms each, with a tenth of jitter at most, and what calls and lines take.
+    // A write takes two hops of 0.25 ms, plus up to 10 % jitter, processing time and transmission
+    // time.
     assert!((0.5..2.0).contains(&figure("convergence_p50_ms")), "{report}");
     let totals = ["lost", "dropped", "expired", "vanished", "duplicated", "failed"];
     assert!(totals.iter().all(|total| report["broker"][total] == 0), "{}", report["broker"]);
@@ -189,7 +195,8 @@ fn the_same_file_in_an_overlay_stands_beside_what_was_published_of_that() {
     let report = run("1");
     assert_eq!(report, run("3"));
     assert_eq!(report["scenario"]["title"], "GSet (ICDE 2019), over the mesh");
-    // Ten events each, to fourteen others, and none twice; nothing goes to everyone.
+    // Each of the 15 replicas has ten events, which reach the 14 others exactly once and without a
+    // broadcast.
     assert_eq!(report["figures"]["published_elements"], 15.0 * 10.0 * 14.0);
     assert_eq!(report["figures"]["replicas_roots"], 1.0);
     assert_eq!(report["ways"]["everyone"]["published"]["messages"], 0);
@@ -250,8 +257,8 @@ fn an_interrupted_run_writes_what_there_is() {
     let path = file("interrupted.json", "");
     let mut child =
         experiment(&["run", "churn", "--seconds", "900000", "--out", &path]).spawn().expect("it can be started");
-    // Progress is told every few seconds. On a busy machine it is still warming up then, which takes a minute of the
-    // run's time.
+    // Wait for a progress line from after the warm-up, which lasts one simulated minute. On a busy
+    // machine, the first lines are printed during the warm-up.
     let lines = BufReader::new(child.stderr.take().expect("it is piped")).lines().map(|line| line.expect("UTF-8"));
     let has_begun = |line: &String| !["dayfly: 0:", "dayfly: 1:"].iter().any(|early| line.starts_with(early));
     let mut lines = lines.skip_while(|line| !has_begun(line));
@@ -260,7 +267,7 @@ fn an_interrupted_run_writes_what_there_is() {
     let killed =
         Command::new("kill").args(["-INT", &child.id().to_string()]).status().expect("there is such a program");
     assert!(killed.success());
-    // What it has still to say has room in the pipe.
+    // The remaining output fits in the pipe buffer, so waiting without reading cannot deadlock.
     assert_eq!(child.wait().expect("it ends").code(), Some(130));
     let report: Value = serde_json::from_str(&fs::read_to_string(&path).expect("it was written")).expect("JSON");
     assert_eq!(report["interrupted"], true);

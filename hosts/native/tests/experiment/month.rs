@@ -1,4 +1,5 @@
-//! The first day of the experiment `month`.
+//! Runs the first simulated day of the `month` experiment, which measures how the state grows with
+//! and without folding (garbage collection of dead writers).
 
 use std::fs;
 
@@ -6,7 +7,8 @@ use serde_json::Value;
 
 use super::{file, printed, ran, report};
 
-/// Each with the hour by which it is level. A writer stays until its counters have a later total summed.
+/// Size metrics, each with the hour by which it must have levelled off. Writers and parts take
+/// longer, because a writer is kept until a later total of its counters has been folded.
 const SIZES: [(&str, &str); 7] = [
     ("store_bytes", "6"),
     ("entries", "6"),
@@ -21,7 +23,8 @@ fn figure(run: &Value, hour: &str, name: &str) -> f64 {
     run["hours"][hour][name].as_f64().unwrap_or_else(|| panic!("no {name} of hour {hour} in {run}"))
 }
 
-/// A run also fails if a counter differs from its confirmed increments.
+/// The experiment itself also fails if a counter differs from the number of acknowledged
+/// increments.
 #[test]
 fn sizes_level_off_with_folding_and_grow_without() {
     let plot = file("month.svg", "");
@@ -32,7 +35,8 @@ fn sizes_level_off_with_folding_and_grow_without() {
         assert!(with < 1.1 && without > 1.5, "{name} grows {with} times with folding, {without} times without");
     }
     assert_eq!(folded["increments"], held["increments"]);
-    // The replicas that stay stand for as many writers as newcomers would be: five in each of 148 rounds.
+    // Without folding, most replicas keep their state instead of bootstrapping. Each replacement
+    // must still create a writer: five in each of 148 rounds.
     assert_eq!(figure(held, "24", "writers"), 740.0);
     assert!(fs::read_to_string(plot).expect("it was written").contains("without folding"));
 }
@@ -41,7 +45,7 @@ fn sizes_level_off_with_folding_and_grow_without() {
 fn orderly_ends_leave_fewer_writers() {
     let text = printed(&["show", "month"]).replace("orderly = false", "orderly = true");
     let report = report(&[&file("orderly.toml", &text), "--seconds", "21600"]);
-    // Nothing is folded yet in this hour.
+    // Nothing has been folded by hour 2, so the difference comes from graceful shutdown alone.
     let [orderly, killed] = [0, 1].map(|run| figure(&report["runs"][run], "2", "writers"));
     assert!(orderly < killed / 2.0, "{orderly} writers, and {killed} if they are killed");
 }

@@ -1,4 +1,5 @@
-//! Reports as a page: what stands in it, and that it stands by itself.
+//! Tests the content of HTML experiment reports, and that they load no scripts or external
+//! resources.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,15 +9,15 @@ use quick_xml::events::{BytesStart, Event};
 
 use crate::{file, printed, ran};
 
-/// Elements that fetch or run something.
+/// HTML and SVG elements that can load a resource or run code.
 const ACTIVE: &[&str] = &[
     "audio", "base", "embed", "feimage", "form", "frame", "iframe", "image", "img", "input", "link", "object",
     "picture", "script", "source", "use", "video",
 ];
-/// Attributes that name something to be fetched.
+/// Attributes that refer to a resource by URL.
 const FETCHING: &[&str] = &["action", "background", "data", "formaction", "href", "poster", "src", "srcdoc", "srcset"];
 
-/// What is in a page.
+/// The text, element names and `aria-label` values of an HTML report.
 #[derive(Default)]
 struct Page {
     text: String,
@@ -25,7 +26,7 @@ struct Page {
 }
 
 impl Page {
-    /// Reads it. It must be well-formed, and name nothing to be fetched or run.
+    /// Parses `html`, and asserts that it is well-formed XML without scripts or external resources.
     #[track_caller]
     fn read(html: &str) -> Self {
         assert!(html.starts_with("<!DOCTYPE html>\n"), "{}", &html[..100]);
@@ -49,15 +50,15 @@ impl Page {
                     b"amp" => page.text.push('&'),
                     b"quot" => page.text.push('"'),
                     b"apos" => page.text.push('\''),
-                    other => panic!("XML knows no {:?}", String::from_utf8_lossy(other)),
+                    other => panic!("unknown XML entity {:?}", String::from_utf8_lossy(other)),
                 },
                 Event::DocType(_) => {}
-                other => panic!("{other:?} has no place in it"),
+                other => panic!("unexpected {other:?}"),
             }
         }
         assert_eq!(depth, 0, "elements are open at the end");
         for fetching in ["@import", "url("] {
-            assert!(!page.text.contains(fetching), "{fetching} stands in the style");
+            assert!(!page.text.contains(fetching), "{fetching} appears in the stylesheet");
         }
         page
     }
@@ -73,7 +74,7 @@ impl Page {
             assert!(!FETCHING.contains(&local) && !local.starts_with("on"), "<{name}> has {key}={value:?}");
             assert!(key == "xmlns" || !value.contains("//") && !value.contains("url("), "<{name}> has {key}={value:?}");
             match key.as_str() {
-                "id" => assert!(ids.insert(value.clone()), "{value} is the id of two"),
+                "id" => assert!(ids.insert(value.clone()), "duplicate id {value}"),
                 "aria-label" => self.labels.push(value),
                 _ => {}
             }
@@ -98,7 +99,7 @@ impl Page {
     }
 }
 
-/// The page of a run.
+/// Runs an experiment and returns its HTML report.
 #[track_caller]
 fn page_of_run(name: &str, args: &[&str]) -> String {
     let path = file(name, "");
@@ -127,21 +128,22 @@ fn a_page_stands_by_itself_and_is_the_same_for_the_same_seed() {
     assert_eq!(page.count("svg"), page.count("figure"), "each figure has its drawing");
     assert!(page.count("polyline") > 5 && page.count("rect") > 10, "something is drawn");
     page.has(&[
-        // Whose the reference lines are, in the plots and in the table; the floor on a tree is one of them.
+        // The plots and the table must credit their reference values, which include the lower bound
+        // for a tree.
         "Dashed: published by Enes et al., ICDE 2019 (arXiv 1803.02750)",
         "Dayfly: measured over 18 s of virtual time.",
         "tree, delta+BP+RR",
         "21,000",
-        // What a run is repeated by.
+        // The version, seed and settings, which are needed to reproduce the run.
         "dayfly 0.",
         "seed = 7",
         "combine_ms = 1000",
-        // All figures.
+        // Samples from the complete table of figures.
         "replica_context_writers_max",
         "broker.acknowledged",
     ]);
-    // How long it took in real time would differ.
-    assert!(!page.text.contains("memory_peak_bytes"), "the page says what differs from run to run");
+    // Wall-clock and memory measurements vary between runs, so the page must omit them.
+    assert!(!page.text.contains("memory_peak_bytes"), "the page contains a nondeterministic value");
 }
 
 #[test]

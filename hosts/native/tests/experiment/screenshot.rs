@@ -1,4 +1,5 @@
-//! A page of an experiment, looked at by a browser where one is installed.
+//! Checks that headless Chromium renders an experiment's HTML report in the light and dark colour
+//! schemes. The tests are skipped if no browser is installed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,16 +9,17 @@ use std::time::{Duration, Instant};
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 
-/// What Chromium is called.
+/// Executable names of Chromium and Chrome, in order of preference.
 const BROWSERS: &[&str] = &["chromium", "chromium-browser", "google-chrome", "google-chrome-stable", "chrome"];
-/// How long a browser may take for a page.
+/// Time limit for each child process, such as the browser.
 const PATIENCE: Duration = Duration::from_secs(180);
-/// A page with plots takes so many times the bytes of an empty one: both are PNG, which packs a single colour well.
+/// Minimum size ratio between a report's screenshot and a blank page's. PNG compresses a uniform
+/// colour well, so a much larger file shows that something was drawn.
 const FULLER: u64 = 10;
 
 fn main() -> std::process::ExitCode {
     let trials = ["light", "dark"].map(|scheme| {
-        Trial::ignorable_test(format!("a_page_is_drawn_by_a_browser_in_its_{scheme}_colours"), move || {
+        Trial::ignorable_test(format!("browser_renders_report_in_{scheme}_scheme"), move || {
             let Some(browser) = browser() else {
                 let reason = format!("none of these is installed: {}", BROWSERS.join(", "));
                 return Ok(Completion::ignored_with(reason));
@@ -29,7 +31,7 @@ fn main() -> std::process::ExitCode {
     libtest_mimic::run(&Arguments::from_args(), trials.into()).exit_code()
 }
 
-/// The first browser in the path.
+/// Returns the first of `BROWSERS` that is found in `PATH`.
 fn browser() -> Option<PathBuf> {
     let folders: Vec<PathBuf> = std::env::split_paths(&std::env::var_os("PATH")?).collect();
     let found = |name: &&str| folders.iter().map(|folder| folder.join(name)).find(|path| path.is_file());
@@ -43,7 +45,7 @@ fn looks_like_a_page(browser: &Path, scheme: &str) -> Result<(), Failed> {
     run(Command::new(env!("CARGO_BIN_EXE_dayfly"))
         .args(["experiment", "run", "gset", "--seconds", "8", "--quiet", "--html"])
         .arg(&page))?;
-    // The same, but for its body.
+    // As a baseline, use the same page with an empty body.
     let html = fs::read_to_string(&page)?;
     let head = html.split_once("<body>").ok_or("a page has a body")?.0;
     fs::write(&empty, format!("{head}<body></body></html>"))?;
@@ -56,14 +58,15 @@ fn looks_like_a_page(browser: &Path, scheme: &str) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Has a picture of a page taken. Gives its length in bytes.
+/// Takes a PNG screenshot of `page` and returns its size in bytes.
 fn screenshot(browser: &Path, page: &Path, scheme: &str) -> Result<u64, Failed> {
     let picture = page.with_extension("png");
-    // Of an earlier run.
+    // Remove the screenshot of an earlier run, if there is one.
     let _ = fs::remove_file(&picture);
     let scheme = if scheme == "dark" { 0 } else { 1 };
     run(Command::new(browser)
-        // Many containers let nobody make a sandbox; the page is ours. Nothing is resolved: it stands by itself.
+        // Many containers cannot create Chromium's sandbox, and the page is trusted. Name
+        // resolution is disabled, because the page must be self-contained.
         .args(["--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--hide-scrollbars"])
         .args(["--no-first-run", "--disable-extensions", "--host-resolver-rules=MAP * ~NOTFOUND"])
         .arg(format!("--user-data-dir={}", page.with_extension("profile").display()))
@@ -73,12 +76,12 @@ fn screenshot(browser: &Path, page: &Path, scheme: &str) -> Result<u64, Failed> 
         .arg(format!("file://{}", page.display())))?;
     let bytes = fs::read(&picture).map_err(|error| format!("{}: {error}", picture.display()))?;
     if !bytes.starts_with(b"\x89PNG\r\n\x1a\n") {
-        return Err(format!("{} is no PNG", picture.display()).into());
+        return Err(format!("{} is not a PNG", picture.display()).into());
     }
     Ok(bytes.len() as u64)
 }
 
-/// Runs a program to its end, which must be a good one.
+/// Runs `command`, and returns an error if it fails or exceeds `TIMEOUT`.
 fn run(command: &mut Command) -> Result<(), Failed> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     let began = Instant::now();

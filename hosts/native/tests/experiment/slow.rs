@@ -1,4 +1,5 @@
-//! Newcomers on connections so slow that one piece of the database takes longer than the usual timeout of a request.
+//! Tests bootstrap over connections so slow that transferring one part of the database exceeds the
+//! default request timeout.
 
 use crate::{file, report};
 

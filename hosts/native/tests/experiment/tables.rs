@@ -1,4 +1,5 @@
-//! Tables of documents: the repository's own, and one that is run here.
+//! Tests `dayfly experiment tables`, which writes result tables into a Markdown document, on the
+//! repository's `results.md` and on a small example.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -36,16 +37,17 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// A folder of this test's own, empty.
+/// Returns a temporary path for the test `name`, after removing anything that an earlier run left
+/// there.
 fn empty_folder(name: &str) -> String {
     let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("experiment-tables-{name}"));
     if path.exists() {
-        fs::remove_dir_all(&path).expect("it is ours");
+        fs::remove_dir_all(&path).expect("the test owns it");
     }
     path.to_str().expect("UTF-8").to_owned()
 }
 
-/// The command with this list and document; what it has told.
+/// Runs `dayfly experiment tables` with the given table list, document and report directory.
 #[track_caller]
 fn tables(list: &str, document: &str, reports: &str, more: &[&str]) -> Output {
     ran(&[&["tables", list, "--document", document, "--reports", reports], more].concat())
@@ -59,15 +61,15 @@ fn written(list: &str, document: &str, reports: &str, more: &[&str]) -> (String,
     (fs::read_to_string(document).expect("it is there"), told)
 }
 
-/// The row that begins so.
+/// Returns the first line of `document` that starts with `begin`.
 #[track_caller]
 fn row<'a>(document: &'a str, begin: &str) -> &'a str {
     let mut rows = document.lines().filter(|line| line.starts_with(begin));
     rows.next().unwrap_or_else(|| panic!("no {begin:?} in {document}"))
 }
 
-/// Each row that the list wants stands in crates/experiments/results.md, and none that it does not; and nothing that is known without a
-/// run, such as published figures, stands there otherwise.
+/// `crates/experiments/results.md` must have exactly the rows that `tables.toml` lists. Values that
+/// need no run, such as published figures, must be up to date.
 #[test]
 fn the_document_is_the_one_of_its_list() {
     let path = root().join("crates/experiments/results.md");
@@ -77,7 +79,8 @@ fn the_document_is_the_one_of_its_list() {
     let document = if is_blessed { path.to_str().expect("UTF-8").to_owned() } else { file("experiments.md", &text) };
     let (found, _) = written(list.to_str().expect("UTF-8"), &document, &empty_folder("none"), &["--no-run"]);
     let differs = std::iter::zip(text.lines(), found.lines()).find(|(old, new)| old != new);
-    let advice = "`cargo xtask experiments` runs what is missing, DAYFLY_BLESS=1 only notes that it was not run";
+    let advice =
+        "`cargo xtask experiments` runs the missing experiments, DAYFLY_BLESS=1 only notes that it was not run";
     assert!(
         is_blessed || text == found,
         "crates/experiments/results.md does not match tables.toml: {advice}: {differs:?}"
@@ -104,14 +107,14 @@ fn what_has_no_report_is_run_and_shown_and_what_has_one_is_not() {
         fs::read_to_string(Path::new(&reports).join("gset_--seconds_5_--replicas_3.json")).expect("it is kept");
     let report: Value = serde_json::from_str(&report).expect("JSON");
     let wall = &report["wall"];
-    // Linux counts processor time in steps of 10 ms, so that of so short a run may be 0.
+    // Linux measures CPU time in steps of 10 ms, so a run this short may report 0.
     assert!(wall["threads"] == 1 && wall["processor_seconds"].is_number(), "{wall}");
     let bytes = report["figures"]["delivered_bytes"].as_f64().expect("a number");
     assert!((1e3..1e6).contains(&bytes), "{bytes}");
     let of_three = row(&text, three).to_owned();
     let shown = of_three.strip_prefix(three).and_then(|cells| cells.split_once(" kB |")).map(|(number, _)| number);
     let shown: f64 = shown.and_then(|number| number.trim().parse().ok()).unwrap_or_else(|| panic!("{of_three}"));
-    // Of three digits.
+    // The table rounds to three significant digits.
     assert!((shown * 1e3 / bytes - 1.0).abs() < 0.006, "{of_three} and {bytes}");
     assert!(row(&text, six).contains("not run") && row(&text, "| *arithmetic:* 12").contains("not run"), "{text}");
     let runs = text.split("<!-- Table runs").nth(1).expect("there is such a table");
@@ -122,7 +125,7 @@ fn what_has_no_report_is_run_and_shown_and_what_has_one_is_not() {
         "{runs}"
     );
 
-    // All but what is large; what has a report is not run again.
+    // Without `--only`, every run is executed unless it is marked `large` or already has a report.
     let (text, told) = written(&list, &document, &reports, &[]);
     assert!(
         told.contains("replicas 3: skipped, because a report")
@@ -135,9 +138,9 @@ fn what_has_no_report_is_run_and_shown_and_what_has_one_is_not() {
     assert!(row(&text, "| `gset --seconds 5 --replicas 4`").contains("not run"), "{text}");
     assert!(!row(&text, beside).contains("not run"), "{text}");
 
-    // Where no report is at hand, nothing is taken away.
+    // With an empty report directory, the existing rows must be kept.
     assert_eq!(written(&list, &document, &empty_folder("others"), &["--no-run"]).0, text);
-    // A report of another component is not taken for one of this.
+    // A report produced by a different build of the component must be ignored.
     let other = empty_folder("other");
     fs::create_dir_all(&other).expect("it can be made");
     let stale = report.to_string().replace(report["component"].as_str().expect("a text"), "0000");

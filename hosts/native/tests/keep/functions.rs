@@ -1,4 +1,4 @@
-//! Functions of AWS Lambda.
+//! Tests `dayfly keep` with AWS Lambda targets, against a mock of the Invoke API.
 
 use std::process::Output;
 use std::time::Duration;
@@ -20,12 +20,12 @@ fn replicas_are_invoked_with_signed_wakes_and_hand_on() {
     let api = InvokeApi::start(Does::Wakes(Duration::from_millis(150)));
     let args = [&format!("{F}=2"), "--endpoint-url", &api.url(), "--seconds", "5", "--memory-mb", "512"];
     let mut keeping = Keeping::start(&args, &KEYS);
-    let status = keeping.hear("both hand on twice", |event| {
+    let status = keeping.hear("both replicas have handed over twice", |event| {
         event["event"] == "status" && event["targets"][0]["handed_on"].as_u64() >= Some(4)
     });
     let row = &status["targets"][0];
     assert_eq!((&row["wanted"], &row["failed"], &status["held"]), (&json!(2), &json!(0), &json!(true)), "{status}");
-    // Two of half a GB, for as long as it ran, and a little more for overlaps.
+    // Two 0.5 GB replicas use one GB-second per second, plus some more while awake periods overlap.
     let (second, gb_s) = (status["second"].as_f64().expect("a number"), row["gb_s"].as_f64().expect("a number"));
     assert!(gb_s >= second && gb_s <= 2.0 * (second + 1.0), "{status}");
     let month = status["total"]["month_usd"].as_f64().expect("a number");
@@ -41,7 +41,8 @@ fn replicas_are_invoked_with_signed_wakes_and_hand_on() {
         for invocation in &api.invocations {
             assert_eq!(invocation.body, json!({ "wake": { "seconds": 5 } }));
             let header = |name| invocation.headers[name].to_str().expect("text");
-            // What AWS would want to see signed.
+            // AWS requires every `x-amz-*` header to be signed, so `x-amz-date` must be the only
+            // such header.
             let amz = invocation.headers.keys().filter(|name| name.as_str().starts_with("x-amz-")).count();
             assert_eq!(amz, 1, "{:?}", invocation.headers);
             let date = header("x-amz-date");
@@ -57,7 +58,8 @@ fn replicas_are_invoked_with_signed_wakes_and_hand_on() {
 #[test]
 fn throttling_is_backed_off_from_and_told_and_nobody_awake_is_told_loudly() {
     let api = InvokeApi::start(Does::Wakes(Duration::ZERO));
-    // There is no room for a successor beside its predecessor.
+    // With a concurrency limit of one, a successor cannot start while its predecessor is still
+    // awake.
     api.with(|api| api.concurrency = 1);
     let args = [&format!("{F}=1"), "--endpoint-url", &api.url(), "--seconds", "5", "--overlap", "2.5"];
     let mut keeping = Keeping::start(&args, &KEYS);
@@ -65,18 +67,18 @@ fn throttling_is_backed_off_from_and_told_and_nobody_awake_is_told_loudly() {
     assert_eq!((&failed["kind"], &failed["target"]), (&json!("throttled"), &json!(F)));
     let message = failed["message"].as_str().expect("a text");
     assert!(message.contains("ReservedFunctionConcurrentInvocationLimitExceeded"), "{message}");
-    keeping.hear("nobody is awake", is("nobody_holds"));
-    keeping.hear("somebody is again", is("held"));
+    keeping.hear("no replica is awake", is("nobody_holds"));
+    keeping.hear("a replica is awake again", is("held"));
     let throttled = keeping.named("failed").len();
     assert!(throttled >= 2, "{:#?}", keeping.heard);
     api.with(|api| {
         for pair in api.invocations.windows(2).filter(|pair| pair[0].status == 429) {
-            // The first pause is 250 ms at least.
+            // The backoff after throttling is at least 250 ms.
             assert!(pair[1].at - pair[0].at >= Duration::from_millis(245), "{:?}", pair[1].at - pair[0].at);
         }
         api.concurrency = 2;
     });
-    keeping.hear("it hands on", |event| event["event"] == "woken" && event["handed_on"] == true);
+    keeping.hear("a replica hands over", |event| event["event"] == "woken" && event["handed_on"] == true);
     let status = keeping.hear("a status", is("status"));
     assert!(status["targets"][0]["throttled"].as_u64() >= Some(throttled as u64), "{status}");
     assert_eq!(status["held"], true);
@@ -86,7 +88,8 @@ fn throttling_is_backed_off_from_and_told_and_nobody_awake_is_told_loudly() {
 fn what_the_target_asks_for_is_waited_for() {
     let api = InvokeApi::start(Does::Wakes(Duration::ZERO));
     api.with(|api| (api.concurrency, api.retry_after) = (0, Some(3)));
-    // One: of several, those that were begun with it may come when there is room.
+    // Keep only one replica awake. With several, an invocation started alongside the throttled one
+    // could arrive after the limit is raised.
     let mut keeping = Keeping::start(&[&format!("{F}=1"), "--endpoint-url", &api.url()], &KEYS);
     let failed = keeping.hear("it is throttled", is("failed"));
     assert!((2_900..=3_000).contains(&failed["retry_ms"].as_u64().expect("a number")), "{failed}");
@@ -94,8 +97,9 @@ fn what_the_target_asks_for_is_waited_for() {
     keeping.hear("it is awake", |event| event["event"] == "status" && event["targets"][0]["awake"] == 1);
     api.with(|api| {
         let throttled = api.invocations.iter().filter(|invocation| invocation.status == 429);
-        let last = throttled.map(|invocation| invocation.at).max().expect("it was");
-        let first = api.invocations.iter().find(|invocation| invocation.status == 200).expect("it was");
+        let last = throttled.map(|invocation| invocation.at).max().expect("there was such an invocation");
+        let first =
+            api.invocations.iter().find(|invocation| invocation.status == 200).expect("there was such an invocation");
         assert!(first.at - last >= Duration::from_millis(2_900), "{:?}", first.at - last);
     });
 }
@@ -133,7 +137,7 @@ fn what_will_never_work_ends_it_with_what_to_do() {
     let (code, errors) = refused(&[&[&format!("{F}=2")[..]], &at[..]].concat(), &KEYS);
     assert_eq!(code, Some(1), "{errors}");
     assert!(errors.contains("may not invoke f: they need the IAM action lambda:InvokeFunction"), "{errors}");
-    // Nothing is sent to AWS without credentials.
+    // Without credentials, the keeper must fail before it sends a request to AWS.
     let (code, errors) = refused(&[&format!("{F}=1")], &[]);
     assert_eq!(code, Some(1), "{errors}");
     assert!(errors.contains("no AWS credentials found: set AWS_ACCESS_KEY_ID"), "{errors}");
@@ -152,7 +156,7 @@ fn one_target_that_refuses_does_not_end_the_others() {
     let args = ["lambda:nosuch@eu-west-1=1", &format!("{F}=1"), "--endpoint-url", &api.url(), "--seconds", "5"];
     let mut keeping = Keeping::start(&args, &KEYS);
     keeping.hear("one is refused", |event| event["event"] == "failed" && event["kind"] == "refused");
-    keeping.hear("the other hands on", |event| event["event"] == "woken" && event["handed_on"] == true);
+    keeping.hear("the other target hands over", |event| event["event"] == "woken" && event["handed_on"] == true);
 }
 
 #[test]
@@ -170,8 +174,10 @@ fn numbers_are_changed_by_lines() {
     assert!(note["message"].as_str().expect("a text").starts_with("nonsense: the number is missing"), "{note}");
     keeping.say(&format!("{F}=0"));
     keeping.say("lambda:f@us-east-1=0");
-    keeping.hear("nobody is awake", is("nobody_holds"));
-    keeping.hear("nobody at all", |event| event["targets"][0]["awake"] == 0 && event["targets"][1]["awake"] == 0);
+    keeping.hear("no replica is awake", is("nobody_holds"));
+    keeping.hear("both targets have no awake replica", |event| {
+        event["targets"][0]["awake"] == 0 && event["targets"][1]["awake"] == 0
+    });
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! The Invoke API as AWS's emulators have it: functions with a limit of concurrency, whose environments are busy from
-//! their invocation to the end of their linger.
+//! A mock of the AWS Lambda Invoke API with a concurrency limit. Each invocation occupies an
+//! execution environment for the whole awake period that it requests.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -14,18 +14,19 @@ use serde_json::{Value, json};
 
 use crate::server::Server;
 
-/// What a function does when it is invoked.
+/// How the mock function responds to an invocation.
 #[derive(Clone, Debug)]
 pub enum Does {
-    /// It answers after so long that it is complete, and lingers.
+    /// Reports a fully bootstrapped replica after this delay, and stays busy for the requested
+    /// period.
     Wakes(Duration),
-    /// It fails.
+    /// Returns an unhandled function error.
     Fails,
-    /// It is none of Dayfly's.
+    /// Returns `"hello"`, like a function that is not a Dayfly replica.
     SaysHello,
 }
 
-/// An invocation that came in.
+/// A record of one invocation and the status that the mock returned.
 #[derive(Clone, Debug)]
 pub struct Invocation {
     pub at: Instant,
@@ -36,19 +37,19 @@ pub struct Invocation {
 
 pub struct Inside {
     pub does: Does,
-    /// How many environments the function may have.
+    /// Maximum number of busy execution environments. Further invocations get 429.
     pub concurrency: usize,
-    /// Sent with 429.
+    /// Value of the `retry-after` header on 429 responses, in seconds. `None` omits the header.
     pub retry_after: Option<u64>,
-    /// Refuse all, with this status and type of error.
+    /// If set, every invocation is rejected with this HTTP status and AWS error type.
     pub refuses: Option<(u16, &'static str)>,
     pub invocations: Vec<Invocation>,
-    /// Until when each environment is busy.
+    /// The time at which each busy execution environment becomes free.
     busy: Vec<Instant>,
     names: u64,
 }
 
-/// An emulator with one function, named `f`.
+/// A running mock of the Invoke API with a single function, named `f`.
 pub struct InvokeApi {
     pub inside: Arc<Mutex<Inside>>,
     server: Server,
@@ -76,7 +77,7 @@ impl InvokeApi {
     }
 
     pub fn with<T>(&self, look: impl FnOnce(&mut Inside) -> T) -> T {
-        look(&mut self.inside.lock().expect("no test panics with it"))
+        look(&mut self.inside.lock().expect("the lock is not poisoned"))
     }
 }
 
@@ -93,7 +94,7 @@ async fn invoke(
     body: Bytes,
 ) -> axum::response::Response {
     let (response, pause) = {
-        let mut inside = inside.lock().expect("no test panics with it");
+        let mut inside = inside.lock().expect("the lock is not poisoned");
         decide(&mut inside, &name, headers, &body)
     };
     tokio::time::sleep(pause).await;
@@ -119,7 +120,9 @@ fn decide(inside: &mut Inside, name: &str, headers: HeaderMap, body: &[u8]) -> (
             Does::Wakes(after) => {
                 pause = after;
                 inside.busy.push(now + Duration::from_secs(seconds));
-                let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("it is later");
+                let since = std::time::SystemTime::now()
+                    .duration_since(std::time::UNIX_EPOCH)
+                    .expect("the clock is after 1970");
                 let until = since + Duration::from_secs(seconds);
                 json!({
                     "replica": format!("f-{}", inside.names),

@@ -1,4 +1,4 @@
-//! A `dayfly keep --json` that runs, and what it says.
+//! Runs `dayfly keep --json` as a child process and collects the events that it prints.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
@@ -8,19 +8,20 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-/// Long enough for anything that is awaited, on a machine that does other things too.
+/// Timeout for expected events, generous enough for a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(90);
 
-/// It is killed when it is dropped.
+/// A running `dayfly keep` process, which is killed on drop.
 pub struct Keeping {
     child: Child,
     input: Option<ChildStdin>,
     events: Receiver<Value>,
-    /// What was heard so far.
+    /// All events received so far, in order.
     pub heard: Vec<Value>,
 }
 
-/// The program with a home of nobody's, so that no credentials are found but those that a test gives.
+/// Builds a `dayfly keep` command with a temporary `HOME` and without AWS credential variables, so
+/// that it finds only the credentials that a test supplies.
 pub fn program(args: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dayfly"));
     command.arg("keep").args(args).env("HOME", env!("CARGO_TARGET_TMPDIR")).stdin(Stdio::null());
@@ -50,14 +51,15 @@ impl Keeping {
         Self { child, input, events, heard: Vec::new() }
     }
 
-    /// Waits for an event like this.
+    /// Waits for the next event that satisfies `predicate` and returns it. On timeout, panics with
+    /// a message that includes `what`.
     #[track_caller]
     pub fn hear(&mut self, what: &str, is_it: impl Fn(&Value) -> bool) -> Value {
         let began = Instant::now();
         loop {
             let left = PATIENCE.saturating_sub(began.elapsed());
             let Ok(event) = self.events.recv_timeout(left) else {
-                panic!("{what} is not heard of: {:#?}", self.heard);
+                panic!("timed out waiting for the event \"{what}\": {:#?}", self.heard);
             };
             self.heard.push(event.clone());
             if is_it(&event) {
@@ -66,7 +68,7 @@ impl Keeping {
         }
     }
 
-    /// Those that were heard of this name.
+    /// Returns the events received so far whose type is `name`.
     pub fn named(&self, name: &str) -> Vec<&Value> {
         self.heard.iter().filter(|event| event["event"] == name).collect()
     }
@@ -80,7 +82,8 @@ impl Keeping {
         assert!(sent.expect("`kill` can be started").success());
     }
 
-    /// Waits for its end; what it said on stderr comes with its status.
+    /// Waits for the process to exit, collects its remaining events, and returns its exit status
+    /// and stderr.
     pub fn end(&mut self) -> (ExitStatus, String) {
         let status = self.child.wait().expect("it ends");
         let mut errors = String::new();
@@ -95,7 +98,7 @@ impl Keeping {
 
 impl Drop for Keeping {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may already have exited, so errors are ignored.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -1,4 +1,5 @@
-//! `dayfly keep` as its users see it, against an Invoke API, a linger request's server, and real replicas.
+//! End-to-end tests of `dayfly keep` against a mock Lambda Invoke API, a mock `/v1/linger` server,
+//! and real replicas.
 
 mod functions;
 mod invoke_api;

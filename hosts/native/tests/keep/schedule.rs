@@ -1,4 +1,4 @@
-//! `--dry-run`: what is printed, to the letter, since people plan by it.
+//! Tests the exact output of `dayfly keep --dry-run`, since users plan their costs with it.
 
 use crate::keeping::program;
 
@@ -19,7 +19,7 @@ fn own_prices_count() {
     let args = ["lambda:f@r=1", "--price-gb-s", "1", "--price-requests", "0", "--memory-mb", "1024", "--json"];
     let schedule: serde_json::Value = serde_json::from_str(&printed(&args)).expect("JSON");
     assert_eq!(schedule["total"]["month_usd"], schedule["total"]["month_gb_s"]);
-    // A GB without a break, and 30 of 28 seconds.
+    // One GB is awake at all times. With the overlap, 30 s are billed for every 28 s.
     let day_usd = schedule["total"]["day_usd"].as_f64().expect("a number");
     assert!((day_usd - 86_400.0 * 30.0 / 28.0).abs() < 1.0, "{day_usd}");
 }

@@ -1,4 +1,4 @@
-//! A server on a free port of this machine, for as long as this value lives.
+//! Serves an axum router on a free loopback port until the server is dropped.
 
 use std::net::SocketAddr;
 
@@ -7,14 +7,14 @@ use tokio::runtime::Runtime;
 
 pub struct Server {
     address: SocketAddr,
-    /// Ends what it serves when it is dropped.
+    /// The runtime that serves the connections. `None` only while the server is being dropped.
     runtime: Option<Runtime>,
 }
 
 impl Server {
     pub fn start(router: Router) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-        let runtime = runtime.expect("threads are to be had");
+        let runtime = runtime.expect("the runtime starts");
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).expect("a free port");
         let address = listener.local_addr().expect("it is bound");
         runtime.spawn(async move {
@@ -24,7 +24,7 @@ impl Server {
                 connection.serve_connection(hyper_util::rt::TokioIo::new(stream), service)
             };
             while let Ok((stream, _)) = listener.accept().await {
-                // How a connection ends is its client's affair.
+                // Connection errors are ignored, since clients may disconnect at any time.
                 tokio::spawn(service(stream));
             }
         });

@@ -1,4 +1,5 @@
-//! Replicas over HTTP: real ones, and a server that only takes linger requests.
+//! Tests `dayfly keep` with HTTP targets: real replicas in `dayfly up`, and a mock server that only
+//! supports `/v1/linger`.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 use crate::keeping::{Keeping, PATIENCE, program};
 use crate::server::Server;
 
-/// A `dayfly up` that is ended with this value.
+/// A running `dayfly up` process, which is killed on drop.
 struct Up {
     child: Child,
     address: String,
@@ -37,12 +38,12 @@ impl Up {
         let hello: Value = serde_json::from_str(&first).expect("JSON");
         let url = hello["listening"].as_str().expect("a URL");
         let address = url.strip_prefix("http://").expect("plain").to_owned();
-        // What it says later is read and dropped, so that it is never held up.
+        // Discard further output, so that the process never blocks on a full pipe.
         thread::spawn(move || out.lines().map_while(Result::ok).for_each(drop));
         Self { child, address }
     }
 
-    /// Status and body of an answer.
+    /// Sends an HTTP request and returns the response's status and body.
     fn ask(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let mut stream = TcpStream::connect(&self.address).expect("it listens");
         stream.set_read_timeout(Some(PATIENCE)).expect("it can be set");
@@ -53,7 +54,7 @@ impl Up {
         )
         .expect("it reads");
         let mut answer = String::new();
-        stream.read_to_string(&mut answer).expect("it answers");
+        stream.read_to_string(&mut answer).expect("the server responds");
         let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
         (head[9..12].parse().expect("a status"), body.to_owned())
     }
@@ -67,7 +68,7 @@ impl Up {
 
 impl Drop for Up {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may already have exited, so errors are ignored.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -75,13 +76,14 @@ impl Drop for Up {
 
 #[test]
 fn real_replicas_are_kept_though_each_dies_within_seconds() {
-    // Replicas are frozen after a second, and each is killed within a minute. So many, and so long lives, that not all
-    // die before a newcomer is filled.
+    // Replicas freeze after a second and are killed within a minute. Their number and lifetime are
+    // large enough that some survive until a new replica has bootstrapped.
     let up = Up::start(&["--replicas", "6", "--ephemeral", "--awake", "1", "--idle", "20", "--mean-life", "20"]);
     up.json("POST", "/v1/data/pncounter/visits", r#"{"increment":7}"#);
-    // Not from `/v1/members`: the replica that answers may not have heard of all yet.
+    // Hard-code the initial replicas' names, since `/v1/members` may not list all of them yet.
     let founders: Vec<String> = (1..=6).map(|nth| format!("replica=\"local-{nth}\"")).collect();
-    // To ask a replica would wake it; the metrics name those that live.
+    // Use the metrics to see which replicas are alive, because a request to a replica would wake
+    // it.
     let a_founder_lives = || {
         let page = up.ask("GET", "/metrics", "").1;
         assert!(page.contains("replica=\""), "{page}");
@@ -93,18 +95,18 @@ fn real_replicas_are_kept_though_each_dies_within_seconds() {
     keeping.hear("three are awake", |event| event["targets"][0]["awake"].as_u64() >= Some(3));
     let began = Instant::now();
     while a_founder_lives() || keeping.named("woken").len() < 12 {
-        assert!(began.elapsed() < PATIENCE, "founders live, or too few were woken: {:#?}", keeping.heard);
+        assert!(began.elapsed() < PATIENCE, "initial replicas are alive, or too few were woken: {:#?}", keeping.heard);
         keeping.hear("another is woken", |event| event["event"] == "woken");
     }
     let names: BTreeSet<&str> = keeping.named("woken").iter().filter_map(|event| event["replica"].as_str()).collect();
-    assert!(names.len() > 3, "successors are others: {names:?}");
+    assert!(names.len() > 3, "successors must be new replicas: {names:?}");
     let began = Instant::now();
     while up.json("GET", "/v1/data/pncounter/visits", "")["value"] != 7 {
         assert!(began.elapsed() < PATIENCE, "what was written is gone");
         thread::sleep(Duration::from_millis(50));
     }
     let status = keeping.hear("a status", |event| event["event"] == "status");
-    assert_eq!(status["targets"][0]["cost_usd"], Value::Null, "nobody bills it");
+    assert_eq!(status["targets"][0]["cost_usd"], Value::Null, "HTTP targets have no cost");
     keeping.signal("INT");
     assert_eq!(keeping.end().0.code(), Some(0));
 }
@@ -116,17 +118,17 @@ fn a_wake_is_answered_when_the_replica_is_complete() {
     up.json("POST", "/v1/data/pncounter/visits", r#"{"increment":1}"#);
     let first = up.json("POST", "/v1/wake", r#"{"seconds":60}"#);
     let second = up.json("POST", "/v1/wake", r#"{"seconds":60}"#);
-    assert_ne!(first["replica"], second["replica"], "one that is held is not taken again");
+    assert_ne!(first["replica"], second["replica"], "a replica that is being kept awake is not reused");
     assert_eq!((&first["complete"], &second["complete"]), (&json!(true), &json!(true)));
     assert_eq!(first["filled_ms"], Value::Null, "it was there already");
     assert!(second["filled_ms"].as_u64().is_some(), "{second}");
     assert_eq!(first["root"], second["root"]);
     let left_ms = |answer: &Value| {
-        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("it is later");
+        let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("the clock is after 1970");
         answer["awake_until"].as_u64().expect("a time").saturating_sub(now.as_millis() as u64)
     };
     assert!(left_ms(&first) > 30_000 && left_ms(&second) <= 60_000, "{first} {second}");
-    // There is no room for a third: the one that is let go first is held on.
+    // At `--max-replicas`, a wake request extends the replica whose awake period ends first.
     assert_eq!(up.json("POST", "/v1/wake", r#"{"seconds":60}"#)["replica"], first["replica"]);
     let named = format!("/replicas/{}/v1/wake", second["replica"].as_str().expect("a name"));
     assert_eq!(up.json("POST", &named, r#"{"seconds":5}"#)["replica"], second["replica"]);
@@ -140,13 +142,13 @@ fn a_wake_is_answered_when_the_replica_is_complete() {
 fn replicas_that_always_stand_answer_a_wake_at_once() {
     let up = Up::start(&["--replicas", "2"]);
     let mut keeping = Keeping::start(&[&format!("http://{}=2", up.address), "--seconds", "5"], &[]);
-    keeping.hear("they hand on", |event| event["targets"][0]["handed_on"].as_u64() >= Some(2));
+    keeping.hear("the replicas hand over", |event| event["targets"][0]["handed_on"].as_u64() >= Some(2));
     let names: BTreeSet<&str> = keeping.named("woken").iter().filter_map(|event| event["replica"].as_str()).collect();
     assert_eq!(names.len(), 2);
 }
 
-/// Streams a status line at once that is not complete, and complete ones four times a second; at the first request for
-/// five seconds fewer than was asked for.
+/// Mock handler for `/v1/linger`. Streams four status lines per second, of which only the first has
+/// `complete: false`. The first request ends five seconds early.
 async fn linger(State(asked): State<Arc<AtomicU64>>, RawQuery(query): RawQuery) -> axum::body::Body {
     let query = query.expect("a query");
     let seconds: u64 = query.strip_prefix("seconds=").expect("the seconds").parse().expect("a number");
@@ -155,7 +157,7 @@ async fn linger(State(asked): State<Arc<AtomicU64>>, RawQuery(query): RawQuery) 
     tokio::spawn(async move {
         for line in 0..4 * (seconds - if request == 0 { 5 } else { 0 }) {
             let status = json!({ "name": format!("spin-{request}"), "complete": line > 0, "root": "00ff" });
-            // Nobody listens once the keeper has ended.
+            // The receiver is gone once the keeper has disconnected.
             if tell.send(format!("{status}\n")).await.is_err() {
                 return;
             }
@@ -165,7 +167,7 @@ async fn linger(State(asked): State<Arc<AtomicU64>>, RawQuery(query): RawQuery) 
     axum::body::Body::new(Lines(told))
 }
 
-/// Lines as a body.
+/// A streaming HTTP body that sends each line received from a channel.
 struct Lines(tokio::sync::mpsc::Receiver<String>);
 
 impl hyper::body::Body for Lines {
@@ -190,7 +192,7 @@ fn where_there_is_no_wake_a_linger_request_is_kept_open() {
     keeping.hear("it ends early", |event| event["event"] == "nobody_holds");
     keeping.hear("the second is woken at once", |event| event["event"] == "held");
     keeping
-        .hear("the second hands on to the third", |event| event["replica"] == "spin-2" && event["handed_on"] == true);
+        .hear("the second hands over to the third", |event| event["replica"] == "spin-2" && event["handed_on"] == true);
     assert_eq!(keeping.named("failed"), Vec::<&Value>::new());
     keeping.signal("INT");
     assert_eq!(keeping.end().0.code(), Some(0));

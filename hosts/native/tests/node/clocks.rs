@@ -1,11 +1,11 @@
-//! A replica whose clock is wrong, among others.
+//! Tests that a node reports a peer whose clock is skewed.
 
 use dayfly_test_support::poll::wait_for;
 
 use super::process::{Process, broker, fresh_cluster};
 use super::{Cleanup, exposition, node, usual_args};
 
-/// Names the library of Debian's faketime, which a process loads first.
+/// Environment variable that holds the path of libfaketime, for use with `LD_PRELOAD`.
 const FAKETIME: &str = "DAYFLY_TEST_FAKETIME";
 
 #[test]
@@ -24,7 +24,7 @@ fn whose_clock_is_off_is_named_in_the_log_and_counted_in_the_metrics() {
     let b = Process::start_with(&usual_args(&broker(), &cluster, "b"), &clock);
     let told = |text: &str| a.log().matches(text).count();
     wait_for(|| told("the clock of b is ") == 1, || a.log());
-    // Less what its request took.
+    // Message latency can make the measured offset slightly less than 20 s.
     assert!(told("the clock of b is 20.0 s ahead") + told("the clock of b is 19.") == 1, "{}", a.log());
     assert_eq!(off(), Some(1.0));
     assert_eq!(b.end("TERM").code, Some(0));

@@ -1,4 +1,4 @@
-//! How a node ends whose broker is away, or has just come back.
+//! Tests how `dayfly node` shuts down with unsent writes during a broker outage.
 
 use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::wait_for;
@@ -8,7 +8,8 @@ use serde_json::json;
 use super::process::{Process, fresh_cluster, line};
 use super::{Cleanup, VISITS, node, node_by};
 
-/// A node that has written one to the broker and then two more while that was away, as it still is.
+/// Starts a node that publishes one write, loses its broker connection, and then accepts two more
+/// writes. The connection is still cut on return.
 fn behind(line: &Line, cluster: &str, args: &[&str]) -> Process {
     let process = node_by(line, cluster, "a", &[&["--confirm", "local"], args].concat());
     wait_for(|| process.get("/readyz").status == 200, || process.get("/readyz").text());
@@ -24,7 +25,7 @@ fn behind(line: &Line, cluster: &str, args: &[&str]) -> Process {
 }
 
 fn unsent(process: &Process) -> u64 {
-    process.get("/v1/status").json()["unsettled"].as_u64().expect("the status tells")
+    process.get("/v1/status").json()["unsettled"].as_u64().expect("the status has the field")
 }
 
 #[test]
@@ -57,7 +58,7 @@ fn writes_that_a_node_gives_up_are_counted_and_it_fails_unless_it_has_stored_the
     assert_eq!(ended.code, Some(1), "{}", ended.log);
     assert!(ended.log.contains("with 2 writes not sent: the broker cannot be reached"), "{}", ended.log);
 
-    // In another cluster, where nobody remembers the first.
+    // Use a new cluster, so that no state from the first node remains on the broker.
     let cluster = fresh_cluster("stores");
     let _cleanup = Cleanup(cluster.clone());
     let folder = ScratchPath::new("data");

@@ -1,4 +1,5 @@
-//! Clients that leave in the midst of their requests.
+//! Tests that clients that disconnect in the middle of a request do not keep holding request or
+//! connection slots.
 
 use dayfly_test_support::poll::wait_for;
 use serde_json::json;
@@ -6,11 +7,13 @@ use serde_json::json;
 use super::process::{fresh_cluster, line};
 use super::{Cleanup, VISITS, node_by};
 
-/// How many requests may be under way at the node.
+/// Maximum number of requests in progress at the node (`--queue`).
 const ROOM: usize = 8;
-/// How many connections may be open: fewer than clients come in all.
+/// Maximum number of open connections. The test opens more than this in total, so leaked slots
+/// would exhaust it.
 const CONNECTIONS: usize = 32;
-/// A write that waits for the broker is answered after 10 s.
+/// Upper bound on logged request durations. A write that kept waiting for the broker would take 10
+/// s.
 const LATE_MS: u64 = 5_000;
 
 #[test]
@@ -24,7 +27,7 @@ fn clients_that_leave_in_the_midst_of_their_requests_keep_nobody_elses_place() {
     wait_for(|| process.get("/readyz").status == 200, || process.get("/readyz").text());
     assert_eq!(process.send("POST", VISITS, &json!({ "increment": 1 })).status, 200);
 
-    // From now on writes wait for the broker.
+    // With the broker connection cut, writes stay pending and hold their slots.
     line.cut();
     let head = format!(
         "POST {VISITS} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: 15\r\n\r\n"
@@ -40,7 +43,8 @@ fn clients_that_leave_in_the_midst_of_their_requests_keep_nobody_elses_place() {
             let mut clients: Vec<_> = (0..ROOM).map(|_| begin()).collect();
             if sent == request.len() {
                 let is_full = || {
-                    // A look takes a place as well, so that a write may have been refused for it.
+                    // The polling read also needs a slot and may have caused a write to be
+                    // rejected, so add another write.
                     if clients.len() + 1 == CONNECTIONS {
                         clients.clear();
                     }
@@ -53,7 +57,7 @@ fn clients_that_leave_in_the_midst_of_their_requests_keep_nobody_elses_place() {
             wait_for(|| process.get(VISITS).status == 200, || process.get(VISITS).text());
         }
     }
-    // A write that was waited for to its end, though nobody was there to hear the answer, would be told.
+    // If the node had kept waiting for an abandoned write, the log would show a slow request.
     let log = process.log();
     let took_ms = log.lines().filter_map(|line| line.rsplit_once(" ms=")?.1.parse::<u64>().ok());
     assert!(took_ms.clone().count() > 0 && took_ms.max() < Some(LATE_MS), "{log}");

@@ -1,5 +1,5 @@
-//! `dayfly node`, `doctor`, `purge` and `up --broker` on a real RabbitMQ, which DAYFLY_TEST_BROKER names; `cargo xtask
-//! test` starts one.
+//! End-to-end tests of `dayfly node`, `doctor`, `purge` and `up --broker` against the RabbitMQ at
+//! `DAYFLY_TEST_BROKER`. `cargo xtask test` starts that broker.
 
 mod clocks;
 mod farewell;
@@ -20,7 +20,7 @@ use process::{Process, broker, fresh_cluster, run};
 
 const VISITS: &str = "/v1/data/gcounter/visits";
 
-/// Removes what a cluster left, whatever became of its test.
+/// Purges the named cluster's queues from the broker on drop, even if the test failed.
 struct Cleanup(String);
 
 impl Drop for Cleanup {
@@ -45,7 +45,7 @@ fn node(cluster: &str, name: &str, args: &[&str]) -> Process {
     node_at(&broker(), cluster, name, args)
 }
 
-/// One that reaches the broker by a line.
+/// Starts a node that connects to the broker through `proxy`.
 fn node_by(line: &Line, cluster: &str, name: &str, args: &[&str]) -> Process {
     node_at(&format!("amqp://guest:guest@{}/", line.address()), cluster, name, args)
 }
@@ -79,7 +79,8 @@ fn nodes_share_what_is_written_and_tell_how_they_are() {
     assert_eq!(samples.get("dayfly_complete{replica=\"b\"}"), Some(&1.0), "{page}");
     assert_eq!(samples.get("dayfly_members{replica=\"b\",state=\"awake\"}"), Some(&2.0), "{page}");
 
-    // While they live nothing is removed unforced; what a doctor finds is as it should be.
+    // While nodes are running, `purge` must fail without `--force`, and `doctor` must report a
+    // healthy cluster.
     let purged = run(&["purge", "--broker", &broker(), "--cluster", &cluster, "--yes"]);
     assert_eq!(purged.status.code(), Some(1), "{purged:?}");
     let doctor = run(&["doctor", "--broker", &broker(), "--cluster", &cluster, "--json"]);
@@ -131,9 +132,9 @@ fn a_node_that_is_kept_comes_back_with_what_came_meanwhile() {
         let found = members["members"].as_array().and_then(|all| all.iter().find(|one| one["name"] == name).cloned());
         found.map(|member| member["state"].clone())
     };
-    assert_ne!(state("b"), Some(json!("gone")), "it did not say farewell");
+    assert_ne!(state("b"), Some(json!("gone")), "`--keep` sends no leave message");
     assert_eq!(a.send("POST", VISITS, &json!({ "increment": 2 })).status, 200);
-    // Nobody is there to fill it: what it knows comes from its folder and its inbox.
+    // Stop the only peer, so that `b` can recover only from its data directory and its inbox.
     assert_eq!(a.end("INT").code, Some(0));
     let b = node(&cluster, "b", &["--data", data]);
     let value = || b.get(VISITS).json()["value"].clone();
@@ -147,12 +148,13 @@ fn a_second_signal_does_not_wait() {
     let cluster = fresh_cluster("twice");
     let _cleanup = Cleanup(cluster.clone());
     let process = node(&cluster, "a", &[]);
-    // A request that does not end keeps it from ending in good order for a while.
+    // An unfinished request delays the graceful shutdown, so that the second signal arrives during
+    // it.
     let mut hanging = process.connect();
     let head = "POST /v1/batch HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\ncontent-length: 10\r\n\r\n";
     hanging.write(head.as_bytes());
     let mut said = [0; 12];
-    hanging.stream.read_exact(&mut said).expect("it answers");
+    hanging.stream.read_exact(&mut said).expect("the server responds");
     assert_eq!(&said, b"HTTP/1.1 100", "it reads the body");
     process.signal("TERM");
     process.signal("INT");

@@ -1,4 +1,5 @@
-//! The memory of a node.
+//! Tests a node's memory management: releasing memory after deletions, recovering from an
+//! out-of-memory trap, and the budgets for request buffers and idempotency keys.
 
 use dayfly_test_support::poll::wait_for;
 use serde_json::json;
@@ -6,7 +7,7 @@ use serde_json::json;
 use super::process::{Process, fresh_cluster};
 use super::{Cleanup, VISITS, node};
 
-/// Elements, and how many of them a request names.
+/// Number of set elements to add and remove, in requests of `ELEMENTS_PER_REQUEST` each.
 const ELEMENTS: usize = 900_000;
 const AT_ONCE: usize = 2_000;
 
@@ -25,22 +26,23 @@ fn a_node_gives_back_the_memory_of_what_was_deleted() {
     wait_for(|| process.get("/readyz").status == 200, || process.get("/readyz").text());
     assert_eq!(process.send("POST", VISITS, &json!({ "increment": 1 })).status, 200);
     let empty_mib = resident_mib(&process);
-    // The peak, since it may give memory back before the last removal is answered.
+    // Track the peak, since the node may release memory before the last removal completes.
     let mut full_mib = empty_mib;
     for operation in ["add", "remove"] {
         for first in (0..ELEMENTS).step_by(AT_ONCE) {
             let elements: Vec<String> = (first..first + AT_ONCE).map(|at| format!("element {at}")).collect();
-            // A batch does not return the value, so only the store takes memory.
+            // A batch does not return the value, so large responses do not inflate the measurement.
             let batch = json!([{ "type": "orset", "key": "many", operation: elements }]);
             assert_eq!(process.send("POST", "/v1/batch", &batch).status, 200);
             full_mib = full_mib.max(resident_mib(&process));
         }
     }
     assert!(full_mib > empty_mib + 40, "{ELEMENTS} elements took it from {empty_mib} to {full_mib} MiB");
-    // Only half: an instance that takes over during the removals keeps the memory of what was left then.
+    // Expect only half to be released: an instance that is recycled during the removals keeps the
+    // memory for the elements that remained at that time.
     let is_back = || resident_mib(&process) < empty_mib + (full_mib - empty_mib) / 2;
     wait_for(is_back, || format!("{empty_mib} MiB before, {full_mib} then, {} now", resident_mib(&process)));
-    // It is the same replica.
+    // The replica must have kept its other data while its instance was recycled.
     let counted = process.send("POST", VISITS, &json!({ "increment": 2 }));
     assert_eq!((counted.status, counted.json()["value"].as_u64()), (200, Some(3)));
 }
@@ -50,7 +52,8 @@ fn a_node_gives_back_the_memory_of_what_was_deleted() {
 fn a_node_whose_instance_runs_out_of_memory_starts_a_fresh_one() {
     let cluster = fresh_cluster("trap");
     let _cleanup = Cleanup(cluster.clone());
-    // What peers write is always taken in, so a larger store elsewhere exhausts this instance.
+    // Writes from peers are merged regardless of the store limit, so a peer with a larger store can
+    // exhaust the small node's memory.
     let (small, large) = (node(&cluster, "a", &["--store-mib", "1"]), node(&cluster, "b", &["--store-mib", "128"]));
     for process in [&small, &large] {
         wait_for(|| process.get("/readyz").status == 200, || process.get("/readyz").text());

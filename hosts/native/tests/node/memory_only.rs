@@ -1,4 +1,4 @@
-//! `dayfly node` logs at startup when it persists nothing.
+//! Tests that `dayfly node` logs a notice at startup if it does not persist its data.
 
 use crate::Cleanup;
 use crate::process::{Process, broker, fresh_cluster};

@@ -1,4 +1,4 @@
-//! Processes of the program, and the broker that they share.
+//! Helpers that run `dayfly` as a child process against the shared test broker.
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::SocketAddr;
@@ -14,21 +14,22 @@ use serde_json::Value;
 
 use super::http::{Answer, Connection};
 
-/// The tests' broker.
+/// Returns the URL of the test broker from `DAYFLY_TEST_BROKER`.
 pub fn broker() -> String {
     std::env::var("DAYFLY_TEST_BROKER").unwrap_or_else(|_| {
         panic!("DAYFLY_TEST_BROKER must name a RabbitMQ for the tests: `cargo xtask test` starts one")
     })
 }
 
-/// A way to the broker that can be cut for one process alone.
+/// Starts a TCP proxy to the broker, so that a test can cut off one process without affecting
+/// others.
 pub fn line() -> Line {
     let broker = broker();
     let address = broker.trim_end_matches('/').rsplit_once('@').expect("it has a user").1;
     Line::to(address.parse().expect("it is an address")).expect("a port is free")
 }
 
-/// A name that no other cluster of this broker has.
+/// Returns a cluster name with the prefix `what` that is unique across tests and runs.
 pub fn fresh_cluster(what: &str) -> String {
     static NUMBER: AtomicU32 = AtomicU32::new(0);
     let since = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -36,40 +37,41 @@ pub fn fresh_cluster(what: &str) -> String {
     format!("{what}-{}-{:x}-{number}", std::process::id(), since.as_millis())
 }
 
-/// Runs the program to its end.
+/// Runs `dayfly` with `args` and returns its output. Panics if it does not exit within `TIMEOUT`.
 pub fn run(args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dayfly"));
     command.args(args).stdin(Stdio::null());
     let (ended, output) = mpsc::channel();
-    // Who gave up waiting does not listen any more.
+    // Sending fails only if the test has already timed out, so the error is ignored.
     thread::spawn(move || drop(ended.send(command.output())));
     let output = output.recv_timeout(TIMEOUT).unwrap_or_else(|_| panic!("{args:?} does not end"));
     output.expect("the program can be started")
 }
 
-/// A process that serves HTTP. It is killed when it is dropped.
+/// A running `dayfly` process that serves HTTP. It is killed on drop.
 pub struct Process {
     child: Child,
     address: SocketAddr,
-    /// The first line.
+    /// The JSON startup message, which is the first line on stdout.
     pub hello: Value,
     log: Arc<Mutex<String>>,
     readers: Vec<thread::JoinHandle<()>>,
 }
 
-/// How a process ended.
+/// The exit code and stderr of a finished process. `code` is `None` if a signal killed it.
 pub struct EndOf {
     pub code: Option<i32>,
     pub log: String,
 }
 
 impl Process {
-    /// Starts one on a free port and waits until it listens.
+    /// Starts `dayfly` with `args` on a free port, and waits until it is listening.
     pub fn start(args: &[&str]) -> Self {
         Self::start_with(args, &[])
     }
 
-    /// The same, with these variables.
+    /// Starts `dayfly` on a free port with the extra environment `variables`, and waits until it is
+    /// listening.
     pub fn start_with(args: &[&str], variables: &[(&str, &str)]) -> Self {
         let mut child = Command::new(env!("CARGO_BIN_EXE_dayfly"))
             .args(args)
@@ -87,7 +89,7 @@ impl Process {
             move || {
                 for line in err.lines() {
                     let line = line.expect("it is text");
-                    let mut log = log.lock().expect("nobody panics with it");
+                    let mut log = log.lock().expect("the lock is not poisoned");
                     log.push_str(&line);
                     log.push('\n');
                 }
@@ -98,16 +100,16 @@ impl Process {
         let draining = thread::spawn(move || {
             let mut first = String::new();
             let _ = say.send(out.read_line(&mut first).map(|_| first));
-            // Read on, or it would wait for a reader.
+            // Discard further output, so that the process never blocks on a full pipe.
             let _ = out.read_to_end(&mut Vec::new());
         });
         let Ok(first) = said.recv_timeout(TIMEOUT) else {
             let _ = child.kill();
-            panic!("{args:?} does not say that it listens; it said {}", log.lock().expect("nobody panics with it"))
+            panic!("{args:?} does not say that it listens; it said {}", log.lock().expect("the lock is not poisoned"))
         };
         let first = first.expect("it is text");
         let hello: Value = serde_json::from_str(&first).unwrap_or_else(|error| {
-            let log = log.lock().expect("nobody panics with it");
+            let log = log.lock().expect("the lock is not poisoned");
             panic!("{error}: {first:?}, and said {log}")
         });
         let url = hello["listening"].as_str().expect("a URL");
@@ -127,9 +129,9 @@ impl Process {
         Connection::ask(self.address, method, path, Some(body))
     }
 
-    /// What it has logged so far.
+    /// Returns everything that the process has written to stderr so far.
     pub fn log(&self) -> String {
-        self.log.lock().expect("nobody panics with it").clone()
+        self.log.lock().expect("the lock is not poisoned").clone()
     }
 
     pub fn signal(&self, signal: &str) {
@@ -137,17 +139,17 @@ impl Process {
         assert!(sent.expect("kill runs").success());
     }
 
-    /// Sends a signal and waits until it has ended.
+    /// Sends `signal` to the process and waits for it to exit.
     pub fn end(self, signal: &str) -> EndOf {
         self.signal(signal);
         self.ended()
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits for the process to exit, and panics after `TIMEOUT`.
     pub fn ended(mut self) -> EndOf {
         let began = Instant::now();
         let status = loop {
-            if let Some(status) = self.child.try_wait().expect("it is ours") {
+            if let Some(status) = self.child.try_wait().expect("the test owns it") {
                 break status;
             }
             assert!(began.elapsed() < TIMEOUT, "it does not end: {}", self.log());
@@ -160,7 +162,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may already have exited, so errors are ignored.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -1,11 +1,12 @@
-//! Settings as users meet them: flags over environment over a file over defaults, and where each value came from.
+//! Tests how `dayfly` resolves settings and reports their origin. Flags override environment
+//! variables, which override the configuration file, which overrides the defaults.
 
 use std::path::Path;
 use std::process::{Command, Output};
 
 use serde_json::Value;
 
-/// A folder to run the program in, removed with this value.
+/// A temporary working directory for `dayfly`, removed on drop.
 struct Folder(tempfile::TempDir);
 
 impl Folder {
@@ -19,7 +20,8 @@ impl Folder {
     }
 }
 
-/// Runs the program in a folder, with these variables and no others of its own.
+/// Runs `dayfly` in `directory` with the environment `variables`, after removing all inherited
+/// `DAYFLY_*` variables.
 fn run(folder: &Path, variables: &[(&str, &str)], args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dayfly"));
     for (name, _) in std::env::vars_os() {
@@ -35,7 +37,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).expect("UTF-8")
 }
 
-/// A setting's value and origin, as `dayfly config --json` tells them.
+/// Returns the value and origin of the setting `key` from the output of `dayfly config --json`.
 #[track_caller]
 fn told(output: &Output, key: &str) -> (Value, String) {
     assert_eq!(output.status.code(), Some(0), "{output:?}");
@@ -56,7 +58,7 @@ fn each_layer_covers_those_below() {
     assert_eq!(told(&output, "region"), ("file".into(), "dayfly.toml line 2".to_owned()));
     assert_eq!(told(&output, "log"), (true.into(), "dayfly.toml line 5".to_owned()));
     assert_eq!(told(&output, "frame-kib"), (64.into(), "default".to_owned()));
-    assert_eq!(told(&output, "name"), (Value::Null, "default".to_owned()), "an empty variable is none");
+    assert_eq!(told(&output, "name"), (Value::Null, "default".to_owned()), "an empty variable counts as unset");
 }
 
 #[test]

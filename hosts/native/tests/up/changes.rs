@@ -1,4 +1,4 @@
-//! Clients that wait for changes, or follow a stream of them.
+//! Tests watches on `dayfly up`: long polls, server-sent event streams and `dayfly watch`.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, ErrorKind, Read};
@@ -14,10 +14,11 @@ use super::VISITS;
 use super::cluster::Cluster;
 use super::http::Answer;
 
-/// A stream of server-sent events.
+/// A client's stream of server-sent events.
 struct Events(BufReader<Chunks>);
 
-/// The body of a response with chunked transfer encoding. A large event spans several chunks.
+/// A reader that decodes an HTTP body with chunked transfer encoding. A large event spans several
+/// chunks.
 struct Chunks {
     stream: BufReader<TcpStream>,
     left: u64,
@@ -40,7 +41,7 @@ impl Read for Chunks {
     }
 }
 
-/// An id, and what it tells.
+/// The `id` and the JSON `data` of a server-sent event.
 type Event = (String, Value);
 
 impl Events {
@@ -52,13 +53,13 @@ impl Events {
         let mut lines = BufReader::new(connection.stream);
         let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
-            assert_ne!(lines.read_line(&mut head).expect("it answers"), 0, "{head}");
+            assert_ne!(lines.read_line(&mut head).expect("the server responds"), 0, "{head}");
         }
         assert!(head.starts_with("HTTP/1.1 200") && head.contains("content-type: text/event-stream"), "{head}");
         Self(BufReader::new(Chunks { stream: lines, left: 0 }))
     }
 
-    /// The next event; none, if none comes within this time, or the stream has ended.
+    /// Returns the next event, or `None` if the stream has ended or stays silent for `time`.
     fn next_within(&mut self, time: Duration) -> Option<Event> {
         self.0.get_ref().stream.get_ref().set_read_timeout(Some(time)).expect("it can be set");
         let (mut id, mut line) = (String::new(), String::new());
@@ -83,7 +84,7 @@ impl Events {
         self.next_within(TIMEOUT).expect("there is an event")
     }
 
-    /// Reads until an event is as wanted.
+    /// Skips events until one's data satisfies `wanted`, and returns that event.
     fn until(&mut self, wanted: impl Fn(&Value) -> bool) -> Event {
         loop {
             let event = self.next();
@@ -111,14 +112,18 @@ fn a_stream_tells_each_value_and_goes_on_where_another_ended() {
     let mut events = Events::follow(&cluster, &format!("/replicas/local-2{VISITS}"), None);
     assert_eq!(events.next().1, json!({"key": "visits", "type": "pncounter", "value": null}), "it does not exist yet");
     for value in 1..=3 {
-        // By another replica than the one that is watched.
+        // The write goes to a different replica than the one that serves the stream.
         increment(&cluster);
         let (_, told) = events.until(|told| told["value"] == value);
         assert_eq!(told, json!({"key": "visits", "type": "pncounter", "value": value}));
     }
     let (last, _) = Events::follow(&cluster, VISITS, None).next();
     let mut others = Events::follow(&cluster, &format!("/replicas/local-3{VISITS}"), Some(&last));
-    assert_eq!(others.next_within(Duration::from_millis(300)), None, "it has that one already");
+    assert_eq!(
+        others.next_within(Duration::from_millis(300)),
+        None,
+        "a resumed stream skips the value that the client has seen"
+    );
     assert_eq!(cluster.send("DELETE", VISITS, &Value::Null).status, 400, "a body where none belongs");
     assert_eq!(cluster.get(&format!("{VISITS}?until=3")).json()["value"], 3);
     let mut list = Events::follow(&cluster, "/v1/data?prefix=vis", None);
@@ -137,7 +142,8 @@ fn changes_that_follow_each_other_quickly_are_few_events_and_the_last_is_told() 
     for _ in 0..20 {
         assert_eq!(cluster.send("POST", "/v1/batch", &json!(batch)).status, 200);
     }
-    // Nobody has read meanwhile.
+    // The stream was not read during the writes. It holds at most the initial event and one per
+    // batch.
     let mut seen = 0;
     while events.next().1["value"] != 10_000 {
         seen += 1;
@@ -159,7 +165,8 @@ fn no_events_pile_up_for_a_reader_that_stalls_and_it_gets_the_last() {
     while events.next().1["value"] != value(WRITES) {
         seen += 1;
     }
-    // The kernel's buffers hold some, by default up to 10 MB of these 36.
+    // Some events fit in the kernel's socket buffers, which by default hold up to 10 MB of the 36
+    // MB written.
     assert!(seen < WRITES / 2, "{seen} events were kept");
 }
 
@@ -171,15 +178,15 @@ fn a_read_waits_for_what_it_is_asked_for() {
         let comes = threads.spawn(|| ask(&cluster, VISITS, &format!("{wait}if-none-match: \"absent\"\r\n")));
         let reaches = threads.spawn(|| ask(&cluster, &format!("{VISITS}?until=3"), wait));
         let joins = threads.spawn(|| ask(&cluster, "/v1/members", "prefer: wait=0\r\n"));
-        assert_eq!(joins.join().expect("it is answered").status, 200);
+        assert_eq!(joins.join().expect("the request thread does not panic").status, 200);
         thread::sleep(Duration::from_millis(200));
         assert!(!comes.is_finished() && !reaches.is_finished());
         increment(&cluster);
-        assert_eq!(comes.join().expect("it is answered").json()["value"], 1);
+        assert_eq!(comes.join().expect("the request thread does not panic").json()["value"], 1);
         assert!(!reaches.is_finished());
         increment(&cluster);
         increment(&cluster);
-        assert_eq!(reaches.join().expect("it is answered").json()["value"], 3);
+        assert_eq!(reaches.join().expect("the request thread does not panic").json()["value"], 3);
     });
     let began = Instant::now();
     let tag = cluster.get(VISITS).header("etag").expect("there is one").to_owned();
@@ -199,7 +206,7 @@ fn those_who_wait_are_bounded_and_take_no_connection_from_others() {
     drop(streams);
     let began = Instant::now();
     while ask(&cluster, &format!("{VISITS}?until=5"), "prefer: wait=1\r\n").code() != "not_yet" {
-        assert!(began.elapsed() < TIMEOUT, "the places of those who have left are free again");
+        assert!(began.elapsed() < TIMEOUT, "closed streams did not release their slots");
     }
     cluster.end("INT");
 }
@@ -211,7 +218,8 @@ fn a_stream_outlives_its_replicas() {
     let watcher = thread::spawn(move || events.until(|told| told["value"].as_array().map(Vec::len) == Some(60)).1);
     for number in 0..60 {
         let began = Instant::now();
-        // An add may be repeated: one whose replica was killed may have been applied.
+        // A failed add may have been applied before its replica was killed, but adds are idempotent
+        // and safe to retry.
         while cluster.send("POST", "/v1/data/orset/seen", &json!({"add": [number]})).status != 200 {
             assert!(began.elapsed() < TIMEOUT);
         }
@@ -250,7 +258,7 @@ fn the_program_watches_too() {
     assert!(listed.contains("online") && listed.contains("[\"anna\"]") && listed.contains("votes"), "{listed}");
 }
 
-/// Runs the commands of README that say who is online, and compares what they print.
+/// Runs the "Who is online" example of the README and compares its output.
 #[test]
 fn the_presence_of_the_readme_runs_as_printed() {
     let cluster = Cluster::start(&["--replicas", "3"]);

@@ -1,4 +1,4 @@
-//! A cluster that runs in a process of its own, and what it reports.
+//! Runs `dayfly up` as a child process, sends it HTTP requests and collects its JSON status lines.
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -12,23 +12,24 @@ use serde_json::Value;
 
 use super::http::{Answer, Connection};
 
-/// A running `dayfly up --json`. It is killed when it is dropped.
+/// A running `dayfly up --json` process, which is killed on drop.
 pub struct Cluster {
     child: Child,
     pub address: SocketAddr,
-    /// The first line.
+    /// The JSON startup message, which is the first line on stdout.
     pub hello: Value,
     lines: Arc<Mutex<Vec<Value>>>,
     reader: Option<thread::JoinHandle<()>>,
 }
 
 impl Cluster {
-    /// Starts one on a free port and waits until it listens.
+    /// Starts `dayfly up` with `args` on a free port, and waits until it is listening.
     pub fn start(args: &[&str]) -> Self {
         Self::start_as(Command::new(env!("CARGO_BIN_EXE_dayfly")), args)
     }
 
-    /// As [`Cluster::start`], with a program that was prepared.
+    /// Starts a cluster like [`Cluster::start`], but from a prepared command, such as one with
+    /// another user or stderr.
     pub fn start_as(mut program: Command, args: &[&str]) -> Self {
         let mut child = program
             .args(["up", "--json", "--listen", "127.0.0.1:0"])
@@ -49,14 +50,14 @@ impl Cluster {
                 for line in out.lines() {
                     let line = line.expect("it is text");
                     let line = serde_json::from_str(&line).unwrap_or_else(|error| panic!("{line}: {error}"));
-                    lines.lock().expect("nobody panics with it").push(line);
+                    lines.lock().expect("the lock is not poisoned").push(line);
                 }
             }
         });
         Self { child, address, hello, lines, reader: Some(reader) }
     }
 
-    /// The process's id.
+    /// Returns the process id.
     pub fn id(&self) -> u32 {
         self.child.id()
     }
@@ -73,7 +74,8 @@ impl Cluster {
         Connection::ask(self.address, method, path, Some(body))
     }
 
-    /// The names of the members that are not gone, as some replica knows them.
+    /// Returns the names of all members that are not `gone`, according to whichever replica handles
+    /// the request.
     pub fn members(&self) -> Vec<String> {
         let answer = self.get("/v1/members?limit=10000");
         let members = answer.json();
@@ -82,7 +84,7 @@ impl Cluster {
         here.map(|member| member["name"].as_str().expect("a name").to_owned()).collect()
     }
 
-    /// Asks until the answer is as wanted.
+    /// Polls `GET path` until the response satisfies `wanted`, and panics after `TIMEOUT`.
     pub fn await_that(&self, path: &str, wanted: impl Fn(&Answer) -> bool) {
         let began = Instant::now();
         loop {
@@ -95,17 +97,17 @@ impl Cluster {
         }
     }
 
-    /// The last line that was reported; null if there is none.
+    /// Returns the latest status line, or `Value::Null` if none has been printed yet.
     pub fn last_line(&self) -> Value {
-        self.lines.lock().expect("nobody panics with it").last().cloned().unwrap_or_default()
+        self.lines.lock().expect("the lock is not poisoned").last().cloned().unwrap_or_default()
     }
 
-    /// Waits for a new line that is as wanted.
+    /// Waits for a status line that is printed after this call and satisfies `wanted`.
     pub fn await_line(&self, wanted: impl Fn(&Value) -> bool) -> Value {
         let began = Instant::now();
-        let seen = self.lines.lock().expect("nobody panics with it").len();
+        let seen = self.lines.lock().expect("the lock is not poisoned").len();
         loop {
-            let lines = self.lines.lock().expect("nobody panics with it").clone();
+            let lines = self.lines.lock().expect("the lock is not poisoned").clone();
             if let Some(line) = lines[seen..].iter().find(|line| wanted(line)) {
                 return line.clone();
             }
@@ -114,7 +116,8 @@ impl Cluster {
         }
     }
 
-    /// Sends a signal, waits until the program has ended well, and returns its last line.
+    /// Sends `signal`, asserts that the process exits with code 0, and returns its last status
+    /// line.
     pub fn end(mut self, signal: &str) -> Value {
         let sent = Command::new("kill").args([&format!("-{signal}"), &self.child.id().to_string()]).status();
         assert!(sent.expect("kill runs").success());
@@ -127,7 +130,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may already have exited, so errors are ignored.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -11,7 +11,7 @@ use std::{env, fs, thread};
 
 use super::cluster::Cluster;
 
-/// How long a read is repeated while the replica that serves it may still lack a write.
+/// How long to retry a read whose replica may not have received an earlier write yet.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, PartialEq)]
@@ -54,7 +54,7 @@ fn lines_match(patterns: &[&str], lines: &[&str]) -> bool {
     }
 }
 
-/// Whether running the command again is harmless.
+/// Returns whether `command` only reads, and is therefore safe to retry.
 fn is_read(command: &str) -> bool {
     let words: Vec<&str> = command.split_whitespace().collect();
     let writes = ["-d", "--data", "--json", "-X", "update", "delete", "load", "define", "remove"];

@@ -1,4 +1,5 @@
-//! State that outlives the process: how it is loaded at the start, and stored at the end.
+//! Tests how `dayfly up --data` loads checkpoints at startup and saves them at shutdown, including
+//! on a disk that hangs.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read};
@@ -15,7 +16,7 @@ use super::cluster::Cluster;
 use super::http::{Answer, Connection};
 use super::{VISITS, increment};
 
-/// A folder that is removed with this value.
+/// A temporary data directory, removed on drop.
 struct Folder(tempfile::TempDir);
 
 impl Folder {
@@ -29,7 +30,8 @@ impl Folder {
     }
 }
 
-/// A `dayfly up --json` that may have nothing to say on stdout yet, and what it says on stderr.
+/// A `dayfly up --json` process with captured stderr. Unlike `UpTestCluster`, it does not wait for
+/// the startup message, so tests can observe the loading phase.
 struct Terminal {
     child: Child,
     said: Arc<Mutex<String>>,
@@ -49,17 +51,17 @@ impl Terminal {
         let keep = Arc::clone(&said);
         thread::spawn(move || {
             for line in errors.lines().map_while(Result::ok) {
-                *keep.lock().expect("nobody panics with it") += &(line + "\n");
+                *keep.lock().expect("the lock is not poisoned") += &(line + "\n");
             }
         });
         Self { child, said }
     }
 
     fn said(&self) -> String {
-        self.said.lock().expect("nobody panics with it").clone()
+        self.said.lock().expect("the lock is not poisoned").clone()
     }
 
-    /// Waits until it has said this on stderr, and gives the line.
+    /// Waits for a line on stderr that contains `what`, and returns it.
     fn await_said(&self, what: &str) -> String {
         let began = Instant::now();
         loop {
@@ -71,7 +73,8 @@ impl Terminal {
         }
     }
 
-    /// Reads the line in which it says where it listens.
+    /// Waits for the startup message on stdout, and returns the address that the process listens
+    /// on.
     fn address(&mut self) -> std::net::SocketAddr {
         let mut line = String::new();
         let mut out = BufReader::new(self.child.stdout.take().expect("it was not taken before"));
@@ -89,7 +92,7 @@ impl Terminal {
     fn ended(&mut self) -> ExitStatus {
         let began = Instant::now();
         loop {
-            if let Some(status) = self.child.try_wait().expect("it is ours") {
+            if let Some(status) = self.child.try_wait().expect("the test owns it") {
                 return status;
             }
             assert!(began.elapsed() < TIMEOUT, "it does not end: {}", self.said());
@@ -100,7 +103,7 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may already have exited, so errors are ignored.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -135,7 +138,7 @@ fn what_is_stored_is_never_denied_after_a_start() {
     cluster.end("INT");
 
     let cluster = Cluster::start(&arguments);
-    // Several at once, so that more than one replica would be asked.
+    // Use concurrent clients, so that the requests are spread over several replicas.
     thread::scope(|scope| {
         for client in 0..4 {
             let cluster = &cluster;
@@ -167,45 +170,51 @@ fn while_stored_state_is_loaded_everybody_is_told() {
         assert!(answer.status == 503 && answer.text().contains("still being loaded"), "{path}: {answer:?}");
         assert_eq!(answer.header("retry-after"), Some("1"));
     }
-    // A browser that follows a value never asks again if it gets 503.
+    // An event stream must get 200 while loading, because a browser's `EventSource` never
+    // reconnects after a 503.
     let mut page = Connection::open(listening);
     page.write(format!("GET {VISITS} HTTP/1.1\r\nhost: localhost\r\naccept: text/event-stream\r\n\r\n").as_bytes());
     let mut lines = BufReader::new(page.stream).lines().map_while(Result::ok);
     assert_eq!(lines.next().as_deref(), Some("HTTP/1.1 200 OK"));
     let folders = fs::read_dir(folder.0.path()).expect("it is there").filter_map(Result::ok);
     let pipe = folders.map(|entry| entry.path().join("slow.part")).find(|path| path.exists()).expect("it is there");
-    // The disk works again, though nothing comes of this file.
-    let writer = File::options().write(true).open(&pipe).expect("somebody reads it");
+    // Open and close the FIFO's write end, so that the blocked read returns empty and loading
+    // continues.
+    let writer = File::options().write(true).open(&pipe).expect("the FIFO has a reader");
     fs::remove_file(&pipe).expect("it is there");
     drop(writer);
     let address = cluster.address();
     assert_eq!(address, listening);
     assert_eq!(ask(address, "POST", VISITS, r#"{"increment":1}"#).status, 200);
-    assert!(lines.any(|line| line.starts_with("data: ") && line.contains("\"value\":1")), "it is told in the end");
+    assert!(
+        lines.any(|line| line.starts_with("data: ") && line.contains("\"value\":1")),
+        "the stream delivers the value after loading"
+    );
     assert_eq!(ask(address, "GET", "/readyz", "").status, 200);
     cluster.signal("INT");
     assert_eq!(cluster.ended().code(), Some(0), "{}", cluster.said());
 }
 
-/// Makes a file that hangs whoever opens it, until another opens it for the other direction: a disk that does not answer.
+/// Creates a FIFO at `path` to simulate a disk that hangs. Opening it blocks until its other end is
+/// opened.
 fn make_pipe(path: &Path) {
     assert!(Command::new("mkfifo").arg(path).status().expect("mkfifo runs").success());
 }
 
-/// Waits until a replica has stored something, and is done with it.
+/// Waits until a replica has finished saving a checkpoint in `directory`.
 fn await_stored(folder: &Path) {
     let began = Instant::now();
     let is_part = |entry: fs::DirEntry| entry.path().extension().is_some_and(|found| found == "part");
     let has_part = || fs::read_dir(folder).is_ok_and(|all| all.filter_map(Result::ok).any(is_part));
-    // Parts are moved into place while there is a file `commit`.
+    // The `commit` file exists while parts are still being moved into place.
     while !has_part() || folder.join("commit").exists() {
         assert!(began.elapsed() < TIMEOUT, "nothing is stored in {}", folder.display());
         thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// The folder of a replica that has taken in a write, and whose disk hangs over storing it: the folder's place is taken by
-/// a pipe, which hangs whoever opens it.
+/// Simulates a disk that hangs while a replica saves a write. The replica's directory is moved
+/// aside and replaced by a FIFO, which blocks when opened.
 struct Hanging {
     place: PathBuf,
     aside: PathBuf,
@@ -227,12 +236,12 @@ impl Hanging {
         (cluster, hanging)
     }
 
-    /// Has the disk work again.
+    /// Restores the directory and unblocks the pending save.
     fn end(self) {
         let pipe = self.place.with_extension("pipe");
         fs::rename(&self.place, &pipe).expect("it is there");
         fs::rename(&self.aside, &self.place).expect("it is there");
-        File::options().write(true).open(&pipe).expect("somebody reads it");
+        File::options().write(true).open(&pipe).expect("the FIFO has a reader");
         fs::remove_file(&pipe).expect("it is there");
     }
 }
@@ -244,7 +253,7 @@ fn the_end_takes_as_long_as_storing_does() {
     cluster.signal("INT");
     cluster.await_said("to save state");
     thread::sleep(Duration::from_secs(3));
-    assert!(cluster.child.try_wait().expect("it is ours").is_none(), "it ended: {}", cluster.said());
+    assert!(cluster.child.try_wait().expect("the test owns it").is_none(), "it ended: {}", cluster.said());
     hanging.end();
     assert_eq!(cluster.ended().code(), Some(0), "{}", cluster.said());
     let cluster = Cluster::start(&["--replicas", "1", "--data", folder.text()]);
@@ -284,7 +293,7 @@ fn what_was_stored_is_there_at_the_next_start_and_is_not_piled_up() {
         entries.filter(|entry| entry.as_ref().is_ok_and(|entry| entry.path().is_dir())).count()
     };
     for run in 0..3 {
-        // Fewer at each run, so that there are folders that no replica of this run has the name of.
+        // Each run has one replica fewer, so a remaining replica must adopt a leftover directory.
         let replicas = (4 - run).to_string();
         let cluster = Cluster::start(&["--replicas", &replicas, "--data", folder.text(), "--save-seconds", "0.2"]);
         let answer = cluster.get(VISITS);

@@ -1,4 +1,4 @@
-//! The commands print all of a value that takes several responses.
+//! Tests that the client commands print a whole value even if it is too large for one response.
 
 use std::process::Command;
 

@@ -1,4 +1,5 @@
-//! `dayfly up` as its users see it: a program that serves HTTP, reports, and ends when it is told to.
+//! End-to-end tests of `dayfly up`: request routing, HTTP limits, origin checks, ephemeral replicas
+//! and shutdown.
 
 mod changes;
 mod cluster;
@@ -37,7 +38,7 @@ fn a_write_through_one_replica_is_read_through_each() {
     assert_eq!(cluster.hello["regions"], json!(["eu", "us"]));
     let written = increment(&cluster);
     assert_eq!(written.status, 200, "{written:?}");
-    // Whoever is asked may not have heard yet of all who start beside it.
+    // Right after startup, the responding replica may not know all of its peers yet.
     cluster.await_that("/v1/members", |answer| answer.json()["members"].as_array().is_some_and(|all| all.len() == 4));
     let names = cluster.members();
     assert_eq!(names.len(), 4, "{names:?}");
@@ -56,7 +57,7 @@ fn a_write_through_one_replica_is_read_through_each() {
 #[test]
 fn the_most_recently_used_idle_replica_is_used_again() {
     let cluster = Cluster::start(&["--replicas", "3"]);
-    let first = increment(&cluster).header("dayfly-replica").expect("it says who it is").to_owned();
+    let first = increment(&cluster).header("dayfly-replica").expect("the response names its replica").to_owned();
     for _ in 0..5 {
         assert_eq!(increment(&cluster).header("dayfly-replica"), Some(first.as_str()));
     }
@@ -77,7 +78,7 @@ fn what_the_host_refuses_is_refused_in_the_form_of_the_api() {
     let nobody = cluster.get("/replicas/nobody/v1/status");
     assert_eq!((nobody.status, nobody.code()), (503, "no_replica".to_owned()));
     assert_eq!(nobody.header("retry-after"), Some("1"));
-    // What the replica refuses comes through as it is.
+    // The host passes a replica's error through unchanged.
     let unknown = cluster.get("/v1/data/nosuchtype/key");
     assert_eq!((unknown.status, unknown.code()), (400, "unknown_type".to_owned()));
 }
@@ -85,7 +86,7 @@ fn what_the_host_refuses_is_refused_in_the_form_of_the_api() {
 #[test]
 fn bodies_and_heads_are_bounded() {
     let cluster = Cluster::start(&["--replicas", "1"]);
-    // Announced too large, and too large without an announcement.
+    // An oversized body is rejected both with a `content-length` header and with chunked encoding.
     let mut announced = cluster.connect();
     announced.write(b"POST /v1/batch HTTP/1.1\r\nhost: localhost\r\ncontent-length: 2097153\r\n\r\n");
     let answer = announced.answer();
@@ -94,12 +95,12 @@ fn bodies_and_heads_are_bounded() {
     chunked.write(b"POST /v1/batch HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n");
     let chunk = [b"10000\r\n".as_slice(), &[b' '; 0x10000], b"\r\n"].concat();
     for _ in 0..33 {
-        // It may have been refused already.
+        // The server may already have rejected the request and closed the connection.
         let _ = chunked.stream.write_all(&chunk);
     }
     let answer = chunked.answer();
     assert_eq!((answer.status, answer.code()), (413, "body_too_large".to_owned()));
-    // As large as may be: refused by the replica, which knows that it is no JSON.
+    // A body of exactly the maximum size reaches the replica, which rejects it as invalid JSON.
     let mut largest = cluster.connect();
     largest.write(b"POST /v1/batch HTTP/1.1\r\nhost: localhost\r\ncontent-length: 2097152\r\n\r\n");
     largest.write(&vec![b'x'; 2_097_152]);
@@ -153,7 +154,7 @@ fn connections_are_bounded_and_more_wait() {
     let mut third = cluster.connect();
     third.write(b"GET /v1/status HTTP/1.1\r\nhost: localhost\r\n\r\n");
     third.stream.set_read_timeout(Some(Duration::from_millis(500))).expect("it can be set");
-    assert!(third.stream.read(&mut [0]).is_err(), "there is no room for it");
+    assert!(third.stream.read(&mut [0]).is_err(), "the third connection must wait");
     drop(first);
     assert_eq!(third.answer().status, 200);
 }
@@ -191,7 +192,8 @@ fn ephemeral_replicas_come_and_go_and_hand_the_database_on() {
     ]);
     let founders: BTreeSet<String> = cluster.members().into_iter().collect();
     assert_eq!(founders.len(), 4);
-    // Each write is a batch with a mark of its own, so that a write in doubt can be looked up.
+    // Each batch also writes a unique marker key, which later shows whether an in-doubt batch was
+    // applied.
     let (mut written, mut in_doubt) = (0, Vec::new());
     let began = Instant::now();
     let mut last = Value::Null;
@@ -216,7 +218,7 @@ fn ephemeral_replicas_come_and_go_and_hand_the_database_on() {
         }
     }
     assert!(last["killed"].as_u64() > Some(0) && last["reclaimed"].as_u64() > Some(0), "{last}");
-    assert_eq!(last_names(&cluster).intersection(&founders).count(), 0, "founders live: {last}");
+    assert_eq!(last_names(&cluster).intersection(&founders).count(), 0, "initial replicas are still alive: {last}");
     assert_eq!(last["extinctions"], 0);
     assert!(written > 100, "{written}");
     let is_applied = |mark: &&String| cluster.get(&format!("/v1/data/gset/{mark}")).status == 200;
@@ -231,11 +233,11 @@ fn ephemeral_replicas_come_and_go_and_hand_the_database_on() {
     cluster.end("INT");
 }
 
-/// Who lives, as far as a request to each shows: one that is gone has no path any more.
+/// Returns the names of the four initial replicas that still respond to a request.
 fn last_names(cluster: &Cluster) -> BTreeSet<String> {
     let members = cluster.members();
     let lives = |name: &String| cluster.get(&format!("/replicas/{name}/v1/status")).status == 200;
-    // Only those that might be founders are asked, since asking wakes.
+    // Query only the replicas numbered below 5, because a request wakes its replica.
     members
         .into_iter()
         .filter(|name| name.rsplit('-').next().is_some_and(|n| n.len() == 1 && n < "5"))
@@ -272,7 +274,8 @@ fn clients_that_leave_take_no_replica_with_them() {
         let cluster = Cluster::start(&["--replicas", replicas]);
         let body = r#"{"increment":1}"#;
         let head = format!("POST {VISITS} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n", body.len());
-        // They leave at all moments of their requests: while they wait, as they get their turn, and afterwards.
+        // Vary the pause so that clients disconnect at each stage: while queued, while being
+        // served, and afterwards.
         for pause_ms in 0..20 {
             let mut clients: Vec<_> = (0..16).map(|_| cluster.connect()).collect();
             clients.iter_mut().for_each(|client| client.write((head.clone() + body).as_bytes()));
@@ -329,7 +332,8 @@ fn pages_of_strangers_are_kept_out_and_those_of_this_machine_are_let_in() {
         connection.answer()
     };
     let write = "POST /v1/data/gcounter/n HTTP/1.1\r\ncontent-type: text/plain\r\nhost: ";
-    // As a page of anybody's sends a `Blob`, and as one does whose name resolves to this machine.
+    // Simulate cross-origin `text/plain` writes, which need no preflight, and a DNS rebinding
+    // request with a foreign `Host`.
     for (head, code) in [
         (format!("{write}127.0.0.1:80\r\norigin: https://evil.example"), "foreign_origin"),
         (format!("{write}127.0.0.1:80\r\norigin: null"), "foreign_origin"),
@@ -363,7 +367,7 @@ fn a_head_is_answered_as_a_get_is_without_its_body() {
         let mut connection = cluster.connect();
         connection.write(format!("HEAD {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").as_bytes());
         let mut answer = String::new();
-        connection.stream.read_to_string(&mut answer).expect("it answers");
+        connection.stream.read_to_string(&mut answer).expect("the server responds");
         let status = cluster.get(path).status;
         assert!(answer.starts_with(&format!("HTTP/1.1 {status}")) && answer.ends_with("\r\n\r\n"), "{path}: {answer}");
         assert_eq!(answer.matches("\r\n\r\n").count(), 1, "{path}: {answer}");

@@ -1,4 +1,4 @@
-//! `dayfly up` says at startup when it persists nothing.
+//! Tests that `dayfly up` prints a notice at startup if it does not persist its data.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -11,7 +11,8 @@ use crate::cluster::Cluster;
 fn the_startup_message_says_when_data_is_in_memory_only() {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("memory-only-{}", std::process::id()));
     let data = directory.to_str().expect("the path is UTF-8");
-    // Without --broker, the log is in this process's memory.
+    // Without `--broker`, the broker log is held in this process's memory, so `--log` persists
+    // nothing.
     for (args, is_memory_only) in [(&[][..], true), (&["--log"][..], true), (&["--data", data][..], false)] {
         assert_eq!(Cluster::start(args).hello["memory_only"], is_memory_only, "{args:?}");
         let line = second_line(args);
@@ -20,7 +21,8 @@ fn the_startup_message_says_when_data_is_in_memory_only() {
     fs::remove_dir_all(&directory).expect("the directory can be removed");
 }
 
-/// The line after the one with the address: the notice, or else the first report.
+/// Runs `dayfly up` and returns its second line of output, which is the in-memory notice or else
+/// the first status line.
 fn second_line(args: &[&str]) -> String {
     let mut up = Command::new(env!("CARGO_BIN_EXE_dayfly"));
     up.args(["up", "--listen", "127.0.0.1:0"]).args(args).stdout(Stdio::piped());

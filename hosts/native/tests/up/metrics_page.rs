@@ -1,4 +1,5 @@
-//! The page of the manual on metrics.
+//! Checks that the table in `docs/reference/metrics.md` matches the metrics that `dayfly up`
+//! exports.
 
 use super::cluster::Cluster;
 use dayfly_test_support::manual;

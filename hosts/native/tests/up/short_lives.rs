@@ -1,4 +1,5 @@
-//! Replicas that live for less time than it takes to fill one.
+//! Tests that `dayfly up --ephemeral` keeps its data when replicas die faster than they can
+//! bootstrap, or when the process is paused.
 
 use std::process::Command;
 use std::thread;
@@ -9,7 +10,7 @@ use serde_json::json;
 use super::cluster::Cluster;
 use super::{VISITS, increment};
 
-/// So many keys take longer to hand on than most replicas live.
+/// Enough keys that a bootstrap takes longer than most replicas live.
 const KEYS: usize = 30_000;
 
 #[test]
@@ -18,7 +19,7 @@ fn the_database_outlives_replicas_that_die_before_they_are_filled() {
     for first in (0..KEYS).step_by(1_000) {
         let set = |n| json!({ "type": "lwwregister", "key": format!("key-{n}"), "set": n });
         let batch = json!((first..first + 1_000).map(set).collect::<Vec<_>>());
-        // Whoever is killed over it leaves it in doubt; a register may be set twice.
+        // Retry if the replica is killed during the batch. Setting a register twice is harmless.
         while cluster.send("POST", "/v1/batch", &batch).status != 200 {}
     }
     let killed = cluster.last_line()["killed"].as_u64().unwrap_or(0);
@@ -38,7 +39,7 @@ fn a_machine_that_sleeps_ends_no_life() {
         assert!(sent.expect("kill runs").success());
     };
     signal("-STOP");
-    // No life lasts longer than three times the mean.
+    // Pause for longer than any replica's lifetime, which is at most three times the mean.
     thread::sleep(Duration::from_secs(8));
     signal("-CONT");
     for _ in 0..20 {

@@ -1,4 +1,5 @@
-//! `--data`: whose the folder is, what cannot be read or written, and what is in it after an end.
+//! Tests the directory of `dayfly up --data`: locking, unreadable files, failed writes, and its
+//! contents after a graceful shutdown.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -14,7 +15,7 @@ use super::VISITS;
 use super::cluster::Cluster;
 use super::http::Answer;
 
-/// A folder of this test's own, that is removed with this value. Anybody may write in it.
+/// A world-writable temporary directory, removed on drop.
 struct Folder(tempfile::TempDir);
 
 impl Folder {
@@ -28,7 +29,7 @@ impl Folder {
         self.0.path().join("data").to_str().expect("UTF-8").to_owned()
     }
 
-    /// The files of parts, and how long each is.
+    /// Returns the size in bytes and the path of every checkpoint part file.
     fn parts(&self) -> Vec<(u64, PathBuf)> {
         let within = |path: &Path| -> Vec<PathBuf> {
             let entries = fs::read_dir(path).expect("it can be read");
@@ -44,20 +45,21 @@ impl Folder {
 fn set_mode(path: &Path, mode: u32) {
     use std::os::unix::fs::PermissionsExt;
 
-    fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("it is ours");
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("the test owns it");
 }
 
-/// The program as a user whom permissions bind: root, as whom tests may run, can read and write everything.
+/// Builds a `dayfly` command that is subject to file permissions. If the tests run as root, which
+/// bypasses them, the command runs as an unprivileged user.
 fn bound_program(folder: &Folder) -> Command {
     use std::os::unix::fs::MetadataExt;
     use std::os::unix::process::CommandExt;
 
     const NOBODY: u32 = 65_534;
     let built = env!("CARGO_BIN_EXE_dayfly");
-    if fs::metadata("/proc/self").expect("Linux tells").uid() != 0 {
+    if fs::metadata("/proc/self").expect("Linux provides /proc/self").uid() != 0 {
         return Command::new(built);
     }
-    // Where it was built others may not get.
+    // Copy the binary, since the unprivileged user may not have access to the build directory.
     let copy = folder.0.path().join("dayfly");
     if !copy.exists() {
         fs::copy(built, &copy).expect("it can be copied");
@@ -68,7 +70,7 @@ fn bound_program(folder: &Folder) -> Command {
     program
 }
 
-/// Runs a program that is to refuse, and gives what it said.
+/// Runs `program`, asserts that it exits with code 1 and an empty stdout, and returns its stderr.
 fn refusal(mut program: Command) -> String {
     let Output { status, stdout, stderr } = program.stdin(Stdio::null()).output().expect("the program can be started");
     let said = String::from_utf8_lossy(&stderr).into_owned();
@@ -93,7 +95,8 @@ fn a_folder_that_another_process_uses_is_refused_and_the_process_named() {
     assert_eq!(increment(&first), 200);
     let said = refusal(up(Command::new(env!("CARGO_BIN_EXE_dayfly")), &data));
     assert!(said.contains(&format!("{data} is in use by process {} (dayfly up)", first.id())), "{said}");
-    // Nobody connects to it: the folder comes first.
+    // This listener is only a placeholder for the broker, because the node locks the directory
+    // before it connects.
     let broker = TcpListener::bind("127.0.0.1:0").expect("there is a port");
     let url = format!("amqp://{}/", broker.local_addr().expect("it is bound"));
     let mut node = Command::new(env!("CARGO_BIN_EXE_dayfly"));
@@ -115,7 +118,7 @@ fn a_file_that_cannot_be_read_for_a_while_loses_nothing() {
         cluster
     };
     let start = || start_as(bound_program(&folder));
-    // Each life writes a part of its own; the middle one's is the longest.
+    // Each run writes a separate checkpoint part, and the second run's part is the largest.
     let elements: Vec<String> = (0..1_000).map(|number| format!("element {number}")).collect();
     for add in [&elements[..1], &elements[1..900], &elements[900..]] {
         let cluster = start();
@@ -154,14 +157,15 @@ fn where_nothing_can_be_stored_it_does_not_start() {
     let said = refusal(up(bound_program(&folder), &data));
     assert!(said.contains(&data) && said.contains("Permission denied"), "{said}");
     set_mode(Path::new(&data), 0o777);
-    // As on a full disk every write fails, if not by the same error.
+    // Simulate a full disk with a file size limit of zero. Every write fails, although with a
+    // different error.
     let mut limited = Command::new("sh");
     limited.args(["-c", "ulimit -f 0; exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_dayfly")]);
     let said = refusal(up(limited, &data));
     assert!(said.contains(&format!("{data} cannot be written: File too large")), "{said}");
 }
 
-/// Limits how long files may become that a process writes.
+/// Sets the process's soft limit on file size to `bytes`, which is a number or `unlimited`.
 fn limit(cluster: &Cluster, bytes: &str) {
     let limited =
         Command::new("prlimit").args([&format!("--pid={}", cluster.id()), &format!("--fsize={bytes}:")]).status();
@@ -172,7 +176,7 @@ fn limit(cluster: &Cluster, bytes: &str) {
 fn while_nothing_can_be_stored_it_is_not_ready_and_says_why() {
     let folder = Folder::new("full");
     let data = folder.data();
-    // A pipe, since the limit holds for files alone.
+    // Capture the log through a pipe, since the size limit applies only to regular files.
     let (log, writer) = io::pipe().expect("there are pipes");
     let mut program = Command::new(env!("CARGO_BIN_EXE_dayfly"));
     program.stderr(writer);
@@ -193,17 +197,19 @@ fn while_nothing_can_be_stored_it_is_not_ready_and_says_why() {
     cluster.await_that("/metrics", unstored(0));
     cluster.await_that("/readyz", |answer| answer.status == 200);
     assert_eq!(cluster.get("/v1/status").json()["unstored"], Value::Null);
-    // Killed: what was written while nothing could be stored has been stored since.
+    // Kill the process without a final save, to check that the earlier write was saved once the
+    // disk recovered.
     drop(cluster);
     let next = Cluster::start(&["--replicas", "1", "--data", &data]);
     assert_eq!(next.get(VISITS).json()["value"], 1);
     let log = io::read_to_string(log).expect("it is text");
     let told = |text: &str| log.lines().filter(|line| line.contains(text)).count();
-    // Once for all three.
+    // The failure and the recovery are each logged once, not once per replica.
     assert_eq!((told("File too large"), told("state is being saved again")), (1, 1), "{log}");
 }
 
-/// Whether a write over a connection of its own was answered with 200, at a server that may be ending.
+/// Sends an increment on a new connection and returns whether it was acknowledged. I/O errors
+/// return `false`, since the server may be shutting down.
 fn try_increment(address: SocketAddr) -> bool {
     let Ok(mut stream) = TcpStream::connect(address) else { return false };
     let body = r#"{"increment":1}"#;
@@ -221,7 +227,7 @@ fn what_was_confirmed_before_an_end_in_good_order_is_in_the_folder() {
     for confirm in ["broker", "local"] {
         let folder = Folder::new(confirm);
         let data = folder.data();
-        // Nothing is stored before the end.
+        // Disable periodic saves, so that only the save at shutdown stores the writes.
         let args = ["--replicas", "3", "--data", &data, "--save-seconds", "0", "--confirm", confirm];
         let cluster = Cluster::start(&args);
         let (over, address) = (AtomicBool::new(false), cluster.address);
@@ -242,7 +248,7 @@ fn what_was_confirmed_before_an_end_in_good_order_is_in_the_folder() {
         });
         let next = Cluster::start(&["--replicas", "1", "--data", &data]);
         let value = next.get(VISITS).json()["value"].as_u64().expect("there is a value");
-        // One a writer may have been applied without an answer.
+        // Each of the four clients may have one write that was applied but not acknowledged.
         assert!((confirmed..=confirmed + 4).contains(&value), "{confirm}: {value} of {confirmed}");
     }
 }

@@ -1,4 +1,4 @@
-//! What those see who watch over a cluster: metrics, readiness and names of requests.
+//! Tests the monitoring features of `dayfly up`: metrics, readiness and request ids.
 
 use serde_json::json;
 
@@ -38,12 +38,13 @@ fn metrics_are_in_the_format_and_count() {
 #[test]
 fn many_replicas_are_told_together() {
     let cluster = Cluster::start(&["--replicas", "65"]);
-    // They connect one after the other.
+    // Replicas connect one at a time, so wait until all are connected.
     cluster.await_that("/metrics", |answer| exposition::read(&answer.text()).get("dayfly_connected") == Some(&65.0));
     let page = cluster.get("/metrics").text();
     let samples = exposition::read(&page);
     assert!(!page.contains("replica=\""), "{page}");
-    // Those who come when many are awake already tell the combiner.
+    // Replicas that start when many others are already awake announce themselves through the
+    // combiner.
     let sent = |route: &str| samples[&format!("dayfly_frames_total{{direction=\"sent\",route=\"{route}\"}}")];
     assert!(sent("everyone") + sent("combiner") >= 65.0, "each said that it is awake: {page}");
 }
