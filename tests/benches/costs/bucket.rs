@@ -1,6 +1,7 @@
-//! The object-store traffic of three replicas that get one increment a second, projected to a day.
+//! Measures the object-store traffic of three replicas that receive one increment per second, and
+//! extrapolates it to a day.
 //!
-//! Time runs faster: increments and periodic saves keep their ratio of ten to one.
+//! Time is accelerated, keeping the ratio of ten increments per periodic save.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +16,14 @@ use serde_json::{Value, json};
 
 use crate::Case;
 
-/// The size is that of the state in kilobytes.
+/// The object-store cases. Their size parameter is the size of the state in kilobytes.
 pub const CASES: [Case; 2] = [
     ("bucket", 220, |kilobytes| measure(kilobytes, Confirm::Broker)),
     ("bucket-stored", 220, |kilobytes| measure(kilobytes, Confirm::Stored)),
 ];
 
 const SECOND_MS: u64 = 8;
-/// An hour.
+/// One simulated hour at one increment per second.
 const INCREMENTS: u64 = 3_600;
 const VALUE_BYTES: usize = 100;
 

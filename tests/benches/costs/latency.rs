@@ -1,4 +1,5 @@
-//! The response times of one client's increments at a replica that has other work.
+//! Measures one client's write latency at a replica that holds large keys, subscriptions, views or
+//! triggers.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -68,7 +69,7 @@ impl Server {
         self.client.get("/v1/status")?.json()
     }
 
-    /// Opens a stream of events and waits for its beginning.
+    /// Opens an event stream and waits for the response status line.
     fn follow(&self, path: &str, headers: &str) -> Result<TcpStream> {
         let mut stream = TcpStream::connect(self.process.url().trim_start_matches("http://"))
             .context("more open files may be needed: see `ulimit -n`")?;
@@ -79,14 +80,15 @@ impl Server {
         Ok(stream)
     }
 
-    /// Repeats a write for [`MEASURED`].
+    /// Repeats a write for [`MEASURED`] and returns latency statistics.
     fn time(&mut self, path: &str, body: &Value) -> Result<Value> {
         let began = Instant::now();
         self.time_until(path, body, || began.elapsed() > MEASURED)
     }
 
     fn time_until(&mut self, path: &str, body: &Value, is_done: impl Fn() -> bool) -> Result<Value> {
-        // One connection for all: beside many streams, finding a free port costs more than a write.
+        // Reuse one connection: with many streams open, finding a free port takes longer than a
+        // write.
         let mut connection = BufReader::new(TcpStream::connect(self.process.url().trim_start_matches("http://"))?);
         let (body, mut times) = (body.to_string(), Vec::new());
         let headers = format!("host: localhost\r\nprefer: return=minimal\r\ncontent-length: {}\r\n", body.len());
@@ -115,7 +117,7 @@ fn alone(fields: usize) -> Result<Value> {
     Server::with_map(fields)?.time(MAP, &increments(0..1))
 }
 
-/// Streams of other keys, each opened with a session token.
+/// Times increments while `count` subscriptions to other keys are open, each with a session token.
 fn streams(count: usize, path_of: fn(usize) -> String) -> Result<Value> {
     let (mut server, increment) = (Server::start()?, json!({"increment": 1}));
     let written = server.send("POST", COUNTER, &increment)?;
@@ -125,7 +127,7 @@ fn streams(count: usize, path_of: fn(usize) -> String) -> Result<Value> {
     server.time(COUNTER, &increment)
 }
 
-/// Ten views, each of one field of the map that is written.
+/// Times increments of a map that has ten views, each over one field.
 fn views(fields: usize) -> Result<Value> {
     let mut server = Server::with_map(fields)?;
     for view in 0..10 {
@@ -136,11 +138,11 @@ fn views(fields: usize) -> Result<Value> {
         thread::sleep(Duration::from_millis(100));
     }
     let times = server.time(MAP, &increments(0..1))?;
-    ensure!(server.client.get("/v1/views/0")?.json()?["value"].as_u64() > Some(1), "the view does not follow");
+    ensure!(server.client.get("/v1/views/0")?.json()?["value"].as_u64() > Some(1), "the view was not updated");
     Ok(times)
 }
 
-/// One client that follows the map that is written.
+/// Times increments of a map while one client is subscribed to it.
 fn watcher(fields: usize, query: &str) -> Result<Value> {
     let mut server = Server::with_map(fields)?;
     let mut stream = server.follow(&format!("{MAP}{query}"), "")?;
@@ -148,7 +150,7 @@ fn watcher(fields: usize, query: &str) -> Result<Value> {
     server.time(MAP, &increments(0..1))
 }
 
-/// Triggers on the counter that is written, with thresholds that it does not reach.
+/// Times increments of a counter that has `count` triggers, none of which fires.
 fn triggers(count: usize) -> Result<Value> {
     let mut server = Server::start()?;
     for trigger in 0..count {
@@ -159,7 +161,8 @@ fn triggers(count: usize) -> Result<Value> {
     server.time(COUNTER, &json!({"increment": 1}))
 }
 
-/// Keys with one deadline, from before it until they are collected. The status is read meanwhile.
+/// Times increments while `keys` keys expire at once, until they are garbage-collected. A second
+/// client polls the status meanwhile.
 fn expiry(keys: usize) -> Result<Value> {
     let mut server = Server::start()?;
     let deadline =
@@ -176,11 +179,12 @@ fn expiry(keys: usize) -> Result<Value> {
         anyhow::Ok(())
     });
     let times = server.time_until(COUNTER, &json!({"increment": 1}), || collected.is_finished())?;
-    collected.join().expect("it does not panic")?;
+    collected.join().expect("the polling thread panicked")?;
     Ok(times)
 }
 
-/// The deletion of one key. At ten times its default size, the key nearly fills a default store.
+/// Times the deletion of one key. At ten times its default size, the key nearly fills a default
+/// store.
 fn deletion(items: usize, path: &str, operation: fn(Range<usize>) -> Value) -> Result<Value> {
     let mut server = Server::start()?;
     for first in (0..items).step_by(BATCH) {

@@ -1,4 +1,5 @@
-//! What a small change costs beside something large, at two sizes: `cargo xtask bench costs`.
+//! Measures how the cost of a small write depends on the amount of other data, at two sizes. Run it
+//! with `cargo xtask bench costs`.
 
 mod bucket;
 mod latency;
@@ -27,5 +28,5 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// A name, the default size, and the measurement at a given size.
+/// A benchmark case: its name, its default size, and the function that measures it at a given size.
 type Case = (&'static str, usize, fn(usize) -> Result<serde_json::Value>);

@@ -1,24 +1,24 @@
-//! What is compared: sizes of a cluster, and ways to everyone.
+//! Defines the benchmark's cases (cluster size and broadcast mode) and how long each one runs.
 
 use std::time::Duration;
 
-/// How what is for everyone gets there.
+/// How a write is broadcast to the other replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// Each replica publishes its own frames to everyone.
+    /// Each replica publishes its frames to all others.
     Direct,
-    /// Everything goes to the combiner, which gathers for so many milliseconds.
+    /// Each replica sends its deltas to the combiner, which joins and broadcasts them periodically.
     Combined {
-        /// `config.combine-ms`.
+        /// The combiner's interval in milliseconds (`config.combine-ms`).
         gather_ms: u32,
     },
 }
 
-/// Those that stand side by side in the table: the usual time to gather, and a short one.
+/// The modes to compare: direct, combined at the default interval, and combined at a short one.
 pub const WAYS: [Way; 3] = [Way::Direct, Way::Combined { gather_ms: 100 }, Way::Combined { gather_ms: 20 }];
 
 impl Way {
-    /// `config.combine-above` and `config.combine-ms`.
+    /// Returns the values of `config.combine-above` and `config.combine-ms` that force this mode.
     pub fn settings(self) -> (u32, u32) {
         match self {
             Self::Direct => (u32::MAX, 100),
@@ -26,7 +26,7 @@ impl Way {
         }
     }
 
-    /// For people.
+    /// Returns the column label for the results table.
     pub fn shown(self) -> String {
         match self {
             Self::Direct => "direct".to_owned(),
@@ -35,17 +35,17 @@ impl Way {
     }
 }
 
-/// A cluster to measure.
+/// A cluster configuration to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Case {
-    /// How many replicas.
+    /// The number of replicas.
     pub replicas: usize,
-    /// How their frames get to everyone.
+    /// The broadcast mode that all replicas use.
     pub way: Way,
 }
 
 impl Case {
-    /// As a filter names it.
+    /// Returns the name that the command-line filter is matched against.
     pub fn name(self) -> String {
         match self.way {
             Way::Direct => format!("dissemination/direct/{}", self.replicas),
@@ -54,23 +54,23 @@ impl Case {
     }
 }
 
-/// How much is measured of each case.
+/// Sample counts and time limits for each case.
 #[derive(Clone, Copy, Debug)]
 pub struct Extent {
-    /// Writes whose way to everyone is timed, at most.
+    /// Maximum number of writes in the latency phase.
     pub writes_max: usize,
-    /// The time after which no further one is begun.
+    /// Time after which the latency phase starts no more writes.
     pub latency: Duration,
-    /// Writes that are counted one by one, with all that follows from each.
+    /// Number of isolated writes for which broker traffic is counted.
     pub spaced: usize,
-    /// How long the load is measured, after its warm-up.
+    /// Duration of the load phase, excluding its warm-up.
     pub load: Duration,
-    /// How long one waits, after the load, for a cluster that has nothing left to do.
+    /// Maximum time to wait for the cluster to become idle after the load phase.
     pub rest_max: Duration,
 }
 
 impl Extent {
-    /// Nine cases in less than six minutes.
+    /// Limits for a full run, which measures nine cases in under six minutes.
     pub const FULL: Self = Self {
         writes_max: 200,
         latency: Duration::from_secs(10),
@@ -78,7 +78,7 @@ impl Extent {
         load: Duration::from_secs(5),
         rest_max: Duration::from_secs(8),
     };
-    /// Six cases in less than one minute, to see whether all works.
+    /// Limits for `--quick`, a smoke test that measures six cases in under a minute.
     pub const QUICK: Self = Self {
         writes_max: 30,
         latency: Duration::from_millis(1_500),

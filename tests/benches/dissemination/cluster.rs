@@ -1,4 +1,4 @@
-//! A cluster of real replicas on the broker, in this process.
+//! Runs a cluster of real replicas in this process, connected through RabbitMQ.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,23 +18,23 @@ use tokio::time::sleep;
 use crate::case::Case;
 use crate::sight::{SeenBroker, Sight};
 
-/// Between two rounds of looking whether all replicas agree: what the time until then may be too long by.
+/// Interval between convergence checks, and therefore the resolution of convergence times.
 pub const ROUND: Duration = Duration::from_millis(50);
-/// How long a cluster may take to begin.
+/// Maximum time for a cluster to become ready.
 const START_MAX: Duration = Duration::from_secs(60);
-/// Awake periods are not renewed while something is measured: what that costs is not the writes'.
+/// Length of the awake period: long enough that renewals are never counted as write traffic.
 const LEASE_MS: u64 = 3_600_000;
 
 /// A running cluster.
 pub struct Cluster {
-    /// Its replicas.
+    /// The replicas, sorted by name.
     pub replicas: Vec<Replica>,
-    /// What sees their links.
+    /// Observes the frames on the replicas' broker connections.
     pub sight: Arc<Sight>,
     config: AmqpConfig,
 }
 
-/// What is read off `/v1/status`.
+/// The fields of `/v1/status` that the benchmark uses.
 #[derive(Clone, Debug, Deserialize)]
 struct Status {
     root: String,
@@ -51,38 +51,38 @@ struct RepairStatus {
     received_bytes: u64,
 }
 
-/// Numbers of all replicas together, that only grow.
+/// Monotonic counters, summed over all replicas.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Totals {
-    /// Messages handed to the broker.
+    /// Messages published to the broker.
     pub published: u64,
-    /// The bytes of their bodies.
+    /// Total body size of the published messages.
     pub published_bytes: u64,
     /// Messages that the broker delivered.
     pub delivered: u64,
-    /// The bytes of their bodies.
+    /// Total body size of the delivered messages.
     pub delivered_bytes: u64,
-    /// What the broker was given to deliver: a message to everyone once a replica.
+    /// Expected deliveries. A broadcast counts once per replica.
     pub due: u64,
-    /// Messages that may have been delivered before.
+    /// Messages that the broker marked as possibly delivered before.
     pub redelivered: u64,
-    /// Frames that the broker refused, returned, or left open.
+    /// Frames that the broker rejected, returned or never confirmed.
     pub unsent: u64,
-    /// Links that broke and were replaced.
+    /// Broker connections that failed and were reopened.
     pub reconnections: u64,
-    /// Requests for repair.
+    /// Repair requests sent.
     pub asked: u64,
-    /// Bytes that their answers brought.
+    /// Bytes received in repair responses.
     pub repair_bytes: u64,
-    /// Times that a replica was found to have been stopped with the process.
+    /// Number of times that a replica detected a pause of the process.
     pub freeze_gaps: u64,
 }
 
 impl Cluster {
-    /// Starts the replicas, each over a connection of its own, and waits until they know each other.
+    /// Starts the replicas, each with a separate broker connection, and waits until they converge.
     ///
     /// # Errors
-    /// One does not start, or they do not get ready in time.
+    /// Fails if a replica does not start or the cluster is not ready in time.
     pub async fn start(url: &str, case: Case) -> Result<Self> {
         let cluster = format!("bench-{}-{:08x}", std::process::id(), case_number(case));
         let config = AmqpConfig::new(url, cluster);
@@ -101,11 +101,11 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Waits until all replicas have the same state and nothing to do. Gives how long that took, in rounds of
-    /// [`ROUND`]; none if it takes longer than this.
+    /// Waits until all replicas have the same state and no pending work. Returns the time taken, at
+    /// a resolution of [`ROUND`], or `None` if it exceeds `within`.
     ///
     /// # Errors
-    /// A replica has ended.
+    /// Fails if a replica has stopped.
     pub async fn agree(&self, within: Duration) -> Result<Option<Duration>> {
         let begun = Instant::now();
         loop {
@@ -125,7 +125,8 @@ impl Cluster {
         for replica in &self.replicas {
             let status = status(replica).await?;
             let is_done = status.unsettled == 0 && status.repair.sessions == 0 && status.repair.pending_ranges == 0;
-            // The first that differs ends the round: most of those that are looked at in vain are not disturbed.
+            // Stop at the first mismatch, so that a failed check disturbs as few replicas as
+            // possible.
             if !status.complete || !is_done || *root.get_or_insert_with(|| status.root.clone()) != status.root {
                 return Ok(false);
             }
@@ -133,8 +134,9 @@ impl Cluster {
         Ok(true)
     }
 
-    /// Waits until all replicas say that they have nothing left to do, the late announcements included. Gives how long
-    /// that took, in rounds of [`ROUND`]; none if it takes longer than this. Calls nobody.
+    /// Waits until all replicas report that they are idle, with no delayed announcements pending.
+    /// Returns the time taken, at a resolution of [`ROUND`], or `None` if it exceeds `within`.
+    /// Sends no requests to the replicas.
     pub async fn rest(&self, within: Duration) -> Option<Duration> {
         let begun = Instant::now();
         let mut at_rest_since = None;
@@ -145,7 +147,8 @@ impl Cluster {
                 report.quiet && report.unsettled == 0
             };
             if self.replicas.iter().all(is_quiet) {
-                // For some rounds: what one has sent last may be on its way to another.
+                // Require several idle checks in a row, since a replica's last frame may still be
+                // in flight.
                 let since = *at_rest_since.get_or_insert(waited);
                 if waited - since >= 3 * ROUND {
                     return Some(since);
@@ -160,10 +163,10 @@ impl Cluster {
         }
     }
 
-    /// What has been sent and received up to now. Calls each replica once.
+    /// Returns the traffic counters so far. Sends one status request to each replica.
     ///
     /// # Errors
-    /// A replica has ended.
+    /// Fails if a replica has stopped.
     pub async fn totals(&self) -> Result<Totals> {
         let mut totals = Totals::default();
         for replica in &self.replicas {
@@ -176,17 +179,17 @@ impl Cluster {
         Ok(totals)
     }
 
-    /// How many messages wait for their delivery. Calls nobody.
+    /// Returns the number of messages not yet delivered. Sends no requests to the replicas.
     pub fn waiting(&self) -> u64 {
         let mut totals = Totals::default();
         self.replicas.iter().for_each(|replica| totals.add_traffic(replica.traffic(), self.replicas.len() as u64));
         totals.due.saturating_sub(totals.delivered)
     }
 
-    /// Ends it, and removes what it had on the broker.
+    /// Stops the replicas and removes the cluster's resources from the broker.
     ///
     /// # Errors
-    /// The broker refused.
+    /// Fails if the broker rejects the cleanup.
     pub async fn end(self) -> Result<()> {
         let names: Vec<String> = self.replicas.iter().map(|replica| replica.name().to_owned()).collect();
         self.replicas.iter().for_each(Replica::kill);
@@ -194,7 +197,7 @@ impl Cluster {
             replica.ended().await;
         }
         drop(self.replicas);
-        amqp::purge(&self.config, &names).await.context("cannot remove what the cluster left")?;
+        amqp::purge(&self.config, &names).await.context("cannot remove the cluster from the broker")?;
         Ok(())
     }
 }
@@ -216,7 +219,7 @@ impl Totals {
         self.reconnections += traffic.reconnections;
     }
 
-    /// What was added since then.
+    /// Returns the increase of each counter since `before`.
     pub fn since(self, before: Self) -> Self {
         Self {
             published: self.published - before.published,
@@ -234,7 +237,7 @@ impl Totals {
     }
 }
 
-/// Tells clusters of one run apart.
+/// Returns a number that makes the cluster name unique among the cases of a run.
 fn case_number(case: Case) -> u64 {
     let (above, gather_ms) = case.way.settings();
     u64::from(above == 0) << 28 | u64::from(gather_ms) << 16 | case.replicas as u64
@@ -243,9 +246,9 @@ fn case_number(case: Case) -> u64 {
 async fn start_replica(index: usize, broker: AmqpConfig, case: Case, sight: Arc<Sight>) -> Result<Replica> {
     let (combine_above, combine_ms) = case.way.settings();
     let config = Config {
-        // Sorted as numbered.
+        // Zero-padded, so that sorting by name also sorts by index.
         name: Some(format!("r{index:03}")),
-        // The first is the founder, and all others ask it.
+        // The first replica starts the cluster, and the others bootstrap from it.
         bootstrap_ms: if index == 0 { 0 } else { 1_000 },
         combine_above,
         combine_ms,
@@ -253,7 +256,8 @@ async fn start_replica(index: usize, broker: AmqpConfig, case: Case, sight: Arc<
     };
     let lease = Lease::Standing { lease_ms: LEASE_MS };
     let options = ReplicaOptions { lease, ..ReplicaOptions::standing(config) };
-    // A broker of its own, so that it has a connection of its own, as in a process of its own.
+    // Use one broker client per replica, so that connections are not shared, as with separate
+    // processes.
     let broker: Arc<dyn Broker> = Arc::new(SeenBroker { broker: AmqpBroker::new(broker)?, replica: index, sight });
     let keys = Keys { cluster_keys: cluster_keys().map(Into::into), ..Keys::default() };
     let runtime = runtime()?.with_keys(keys).map_err(anyhow::Error::msg)?;
@@ -269,25 +273,25 @@ async fn status(replica: &Replica) -> Result<Status> {
 
 fn ending(replica: &Replica) -> String {
     match replica.report().phase {
-        Phase::Ended(ended) => format!("has ended: {ended}"),
-        phase @ (Phase::Awake { .. } | Phase::Frozen) => format!("does not answer: {phase:?}"),
+        Phase::Ended(ended) => format!("has stopped: {ended}"),
+        phase @ (Phase::Awake { .. } | Phase::Frozen) => format!("does not respond: {phase:?}"),
     }
 }
 
-/// Sets a register to this value, once the broker has confirmed it.
+/// Sets the register `key` to `value`, and returns once the broker has confirmed the write.
 ///
 /// # Errors
-/// The replica has ended.
+/// Fails if the replica has stopped.
 pub async fn write(replica: &Replica, key: &str, value: &str) -> Result<Response> {
     let path = format!("/v1/data/lwwregister/{key}");
     let answer = replica.invoke(request("POST", &path, format!(r#"{{"set":"{value}"}}"#))).await;
     answer.with_context(|| format!("{} {}", replica.name(), ending(replica)))
 }
 
-/// Whether a replica shows this value.
+/// Returns whether the register `key` holds `value` at `replica`.
 ///
 /// # Errors
-/// The replica has ended.
+/// Fails if the replica has stopped.
 pub async fn shows(replica: &Replica, key: &str, value: &str) -> Result<bool> {
     let path = format!("/v1/data/lwwregister/{key}");
     let answer = replica.peek(request("GET", &path, String::new())).await;

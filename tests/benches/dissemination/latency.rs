@@ -1,4 +1,5 @@
-//! One write at a time, from its answer to its presence on all replicas.
+//! The latency phase: times one write at a time, until it is acknowledged and until all replicas
+//! have it.
 
 use std::time::{Duration, Instant};
 
@@ -11,26 +12,27 @@ use crate::cluster::{Cluster, shows, write};
 use crate::measured::Latency;
 use crate::spread::Spread;
 
-/// Writes before those that are timed.
+/// Number of untimed writes before the measurement.
 const WARM_UP: usize = 10;
-/// Between the presence of one write and the next: a replica that has just sent a burst holds the next one back for
-/// 5 ms, and that is the load's to show.
+/// Pause between writes. A replica delays a write batch that follows another within 5 ms, and only
+/// the load phase should include that delay.
 const PAUSE: Duration = Duration::from_millis(10);
-/// How long a write may take to be everywhere: by then repair has brought it.
+/// Maximum time for a write to reach all replicas, long enough for repair to deliver it.
 const PRESENCE_MAX: Duration = Duration::from_secs(60);
 
-/// Times of one write.
+/// The latencies of one write.
 struct Times {
     to_confirmed: Duration,
-    /// From the confirmation on; zero if all had it before.
+    /// Time from the acknowledgement until all replicas had the write; zero if they had it earlier.
     confirmed_to_all: Duration,
     to_all: Duration,
 }
 
-/// Measures it.
+/// Times sequential writes, each at a random replica.
 ///
 /// # Errors
-/// A write was refused, did not get everywhere, or is not shown where it was seen to arrive.
+/// Fails if a write is rejected, does not reach all replicas, or cannot be read at a replica that
+/// received it.
 pub async fn measure(cluster: &Cluster, extent: Extent, chance: &mut Chance) -> Result<Latency> {
     for number in 0..WARM_UP {
         time_one(cluster, &format!("warm-up-{number:08}"), chance, true).await?;
@@ -56,7 +58,7 @@ async fn time_one(cluster: &Cluster, value: &str, chance: &mut Chance, check_all
     let begun = Instant::now();
     let answer = write(&cluster.replicas[writer], "timed", value).await?;
     let confirmed = Instant::now();
-    ensure!(answer.status == 200, "a write was refused: {}", String::from_utf8_lossy(&answer.body));
+    ensure!(answer.status == 200, "a write was rejected: {}", String::from_utf8_lossy(&answer.body));
     let Ok(last) = timeout(PRESENCE_MAX, cluster.sight.found_by_all()).await else {
         let (found, seconds) = (cluster.sight.found_by(), PRESENCE_MAX.as_secs());
         anyhow::bail!("{value} is on {found} of {count} replicas only after {seconds} s");
@@ -64,7 +66,7 @@ async fn time_one(cluster: &Cluster, value: &str, chance: &mut Chance, check_all
     let last = last.max(begun);
     let readers = if check_all { 0..count } else { reader..reader + 1 };
     for replica in &cluster.replicas[readers] {
-        ensure!(shows(replica, "timed", value).await?, "{} does not show {value}, which arrived", replica.name());
+        ensure!(shows(replica, "timed", value).await?, "{} received {value} but does not return it", replica.name());
     }
     sleep(PAUSE).await;
     Ok(Times {

@@ -1,4 +1,4 @@
-//! Writes as fast as they are confirmed.
+//! The load phase: concurrent clients write as fast as their writes are acknowledged.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,28 +14,29 @@ use crate::cluster::{Cluster, write};
 use crate::measured::{Cost, Load, a_second};
 use crate::spread::Spread;
 
-/// How many clients each replica has. Each waits for an answer before it writes again.
+/// Clients per replica. Each client waits for a response before it writes again.
 const CLIENTS_EACH: usize = 2;
-/// Not measured, so that queues have filled and code has run.
+/// Time at the start that is not measured, while queues fill and caches warm up.
 const WARM_UP: Duration = Duration::from_millis(500);
-/// How long all replicas may take to have all writes.
+/// Maximum time for the replicas to converge after the last write.
 const CATCH_UP_MAX: Duration = Duration::from_secs(30);
 
-/// What a client saw.
+/// The counts and latencies that a client recorded.
 #[derive(Default)]
 struct Seen {
     confirmed: u64,
     refused: u64,
-    /// How many were confirmed after the warm-up and before the end.
+    /// Writes acknowledged between the end of the warm-up and the end of the phase.
     measured: u64,
-    /// The times of the confirmed ones that were begun after the warm-up, answered late or not.
+    /// Latencies of the successful writes sent after the warm-up, even if acknowledged after the
+    /// phase.
     times: Vec<Duration>,
 }
 
-/// Measures it.
+/// Runs the load phase, then waits for the cluster to converge and become idle.
 ///
 /// # Errors
-/// A replica has ended.
+/// Fails if a replica has stopped.
 pub async fn measure(cluster: &Cluster, extent: Extent) -> Result<Load> {
     let before = cluster.totals().await?;
     cluster.sight.time_pauses();
@@ -89,7 +90,7 @@ async fn write_on(replica: Replica, key: String, warm_at: Instant, over: Arc<Ato
         let answer = write(&replica, &key, &value).await?;
         if answer.status != 200 {
             seen.refused += 1;
-            // As a client does that is told to come again.
+            // Back off, as a client would after a retryable error.
             sleep(Duration::from_millis(50)).await;
             continue;
         }
@@ -98,7 +99,7 @@ async fn write_on(replica: Replica, key: String, warm_at: Instant, over: Arc<Ato
         if answered >= warm_at && !over.load(Ordering::Relaxed) {
             seen.measured += 1;
         }
-        // Those that the end has overtaken as well: they are the slow ones.
+        // Include writes that finish after the phase, or the slowest ones would be omitted.
         if begun >= warm_at {
             seen.times.push(answered - begun);
         }

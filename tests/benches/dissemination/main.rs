@@ -1,14 +1,15 @@
-//! How writes get to everyone on one RabbitMQ, directly and combined, side by side: the time until they are there, how
-//! many go, and what the broker carries for each.
+//! Compares direct and combined broadcast on one RabbitMQ: latency, throughput and broker traffic
+//! per write.
 //!
-//! `cargo xtask bench dissemination [--quick] [--json]` runs it, with a RabbitMQ of its own. The replicas are real:
-//! each an instance of the component over a connection of its own. They share this process and its machine with each
-//! other, and with the broker: times are those of a machine that does the work of all.
+//! `cargo xtask bench dissemination [--quick] [--json]` starts a RabbitMQ and runs this benchmark.
+//! Each replica is an instance of the component with a separate broker connection. All replicas
+//! share this process, and share the machine with the broker, which affects the timings.
 //!
-//! A case's cluster is new. First some writes are made so far apart that all that follows from one can be counted. Then
-//! writes are timed one at a time, each at a replica by chance (`latency`). Then two clients a replica write as fast as
-//! they are answered (`load`). Each write sets a register to a value of 16 bytes. Times are not asserted; that
-//! each write is shown where it was seen to arrive is.
+//! Each case starts a new cluster and has three phases. First, isolated writes show how much
+//! traffic one write causes. Then writes are timed one at a time, each at a random replica
+//! (`latency`). Finally, two clients per replica write as fast as they can (`load`). Each write
+//! sets a register to a 16-byte value. The benchmark asserts that delivered writes are readable,
+//! but asserts nothing about timings.
 
 mod case;
 mod cluster;
@@ -31,31 +32,31 @@ use crate::case::{Case, Extent, WAYS, Way};
 use crate::cluster::{Cluster, ROUND, write};
 use crate::measured::{Cost, Measured, Trouble};
 
-/// Where the broker is.
+/// Environment variable that holds the broker URL.
 const URL_VARIABLE: &str = "DAYFLY_TEST_BROKER";
-/// How many replicas.
+/// The cluster sizes to measure, in replicas.
 const SIZES: [usize; 3] = [8, 32, 128];
-/// How long a cluster may take to have nothing left to do that has nothing to do but one write.
+/// Maximum time for a cluster to become idle after a single write.
 const CALM_MAX: Duration = Duration::from_secs(15);
-/// The sequence of writers is the same in each run.
+/// Fixed seed, so that every run writes at the same sequence of replicas.
 const SEED: u64 = 1;
 
-/// All that was measured.
+/// The results of a run, as printed by `--json`.
 #[derive(Serialize)]
 struct Outcome {
     cores: usize,
-    /// How many processes waited for a core in the last minute, before and after.
+    /// The one-minute load average before and after the run.
     load_average: [Option<f64>; 2],
     resolution_ms: Resolution,
     cases: Vec<Measured>,
 }
 
-/// How exact times are, in milliseconds.
+/// The resolution of the measured times, in milliseconds.
 #[derive(Serialize)]
 struct Resolution {
-    /// The host's acts between the component's call and the look at the clock, about.
+    /// Approximate delay between a replica merging a frame and the benchmark reading the clock.
     presence: f64,
-    /// A round of looking whether all agree.
+    /// Interval between convergence checks.
     agreement: u128,
 }
 
@@ -71,7 +72,7 @@ fn main() -> Result<()> {
         return Ok(());
     }
     let url = std::env::var(URL_VARIABLE).with_context(|| {
-        format!("{URL_VARIABLE} is not set: this needs a RabbitMQ of its own, which `cargo xtask bench` brings")
+        format!("{URL_VARIABLE} is not set: this needs a dedicated RabbitMQ, which `cargo xtask bench` starts")
     })?;
     let extent = if arguments.quick { Extent::QUICK } else { Extent::FULL };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
@@ -102,19 +103,17 @@ fn main() -> Result<()> {
 fn print(outcome: &Outcome) {
     let Outcome { cores, load_average: [before, after], resolution_ms, cases } = outcome;
     let shown = |load: &Option<f64>| load.map_or_else(|| "unknown".to_owned(), |load| format!("{load:.1}"));
-    println!(
-        "\nWrites on their way to everyone, over one RabbitMQ, on {cores} cores for broker, replicas and clients."
-    );
+    println!("\nBroadcasting writes over one RabbitMQ, on {cores} cores shared by the broker, replicas and clients.");
     println!("Load average: {} before, {} after. comb N: combined every N ms.", shown(before), shown(after));
     println!(
-        "Presence is seen by the host as it hands frames over, nobody is asked: exact to {} ms. That all replicas\n\
-         have all is looked for every {} ms. p50 and p99 are of the writes timed, after a warm-up.\n",
+        "Arrival is observed when the host delivers a frame, with a resolution of {} ms. Convergence is\n\
+         checked every {} ms. Percentiles exclude the warm-up.\n",
         resolution_ms.presence, resolution_ms.agreement
     );
     print!("{}", table::table(cases));
 }
 
-/// Measures a case, and leaves nothing on the broker.
+/// Measures a case on a new cluster, and removes the cluster from the broker afterwards.
 async fn measure(url: &str, case: Case, extent: Extent) -> Result<Measured> {
     let begun = Instant::now();
     let cluster = Cluster::start(url, case).await?;
@@ -125,7 +124,7 @@ async fn measure(url: &str, case: Case, extent: Extent) -> Result<Measured> {
     Ok(Measured { start_s, took_s, ..measured? })
 }
 
-/// Measures all but how long that takes.
+/// Runs the three phases on `cluster`. The caller fills in `start_s` and `took_s`.
 async fn measure_on(cluster: &Cluster, case: Case, extent: Extent) -> Result<Measured> {
     let at_first = cluster.totals().await?;
     let spaced = count_spaced(cluster, extent).await?;
@@ -145,7 +144,7 @@ async fn measure_on(cluster: &Cluster, case: Case, extent: Extent) -> Result<Mea
     Ok(Measured { name, replicas: case.replicas, way, start_s: 0.0, latency, spaced, load, trouble, took_s: 0.0 })
 }
 
-/// Counts what follows from a write that comes alone, until nobody has anything left to do. None if they always have.
+/// Returns the broker traffic per isolated write, or `None` if the cluster does not become idle.
 async fn count_spaced(cluster: &Cluster, extent: Extent) -> Result<Option<Cost>> {
     if cluster.rest(CALM_MAX).await.is_none() {
         return Ok(None);
@@ -154,7 +153,7 @@ async fn count_spaced(cluster: &Cluster, extent: Extent) -> Result<Option<Cost>>
     for number in 0..extent.spaced {
         let replica = &cluster.replicas[number % cluster.replicas.len()];
         let answer = write(replica, "alone", &format!("alone-{number:010}")).await?;
-        ensure!(answer.status == 200, "a write was refused: {}", String::from_utf8_lossy(&answer.body));
+        ensure!(answer.status == 200, "a write was rejected: {}", String::from_utf8_lossy(&answer.body));
         if cluster.rest(CALM_MAX).await.is_none() {
             return Ok(None);
         }

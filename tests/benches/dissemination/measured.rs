@@ -1,4 +1,4 @@
-//! What was measured of a case.
+//! The results of one benchmark case, as printed in the table and by `--json`.
 
 use std::time::Duration;
 
@@ -7,34 +7,34 @@ use serde::Serialize;
 use crate::cluster::Totals;
 use crate::spread::Spread;
 
-/// Times of writes that were made one at a time.
+/// Latencies of sequential writes.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Latency {
-    /// From the request to its answer, which the broker's confirmation permits.
+    /// Time from the request to the response, which waits for the broker's confirmation.
     pub to_confirmed: Option<Spread>,
-    /// From the answer to the presence on all replicas; zero where that came first.
+    /// Time from the response until all replicas have the write; zero if they had it earlier.
     pub confirmed_to_all: Option<Spread>,
-    /// From the request to both.
+    /// Time from the request until the write is both acknowledged and on all replicas.
     pub to_all: Option<Spread>,
 }
 
-/// What the broker carried, all told, for each of a number of writes.
+/// Average broker traffic per write.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Cost {
     /// Messages that replicas published.
     pub published: f64,
-    /// Messages that it delivered.
+    /// Messages that the broker delivered.
     pub delivered: f64,
-    /// Bytes of the bodies of those published.
+    /// Total body size of the published messages.
     pub published_bytes: f64,
-    /// Bytes of the bodies of those delivered.
+    /// Total body size of the delivered messages.
     pub delivered_bytes: f64,
-    /// Bytes that repair brought; they are among those delivered.
+    /// The part of `delivered_bytes` that was in repair responses.
     pub repair_bytes: f64,
 }
 
 impl Cost {
-    /// For each of so many writes.
+    /// Divides `totals` by the number of writes.
     pub fn of(totals: Totals, writes: u64) -> Self {
         let each = |total: u64| total as f64 / writes.max(1) as f64;
         Self {
@@ -47,76 +47,79 @@ impl Cost {
     }
 }
 
-/// What came of writes made as fast as they were confirmed.
+/// The results of the load phase.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Load {
-    /// How many clients wrote, each one write at a time.
+    /// Number of clients, each with one write in flight.
     pub clients: usize,
-    /// Confirmed writes a second, after the warm-up and before the end.
+    /// Acknowledged writes per second, excluding the warm-up.
     pub confirmed_a_second: f64,
-    /// From the request to its answer, after the warm-up.
+    /// Time from request to response, excluding the warm-up.
     pub to_confirmed: Option<Spread>,
-    /// From the last answer to equal states everywhere, in seconds; none: it took longer than is waited.
+    /// Seconds from the last response until convergence, or `None` on timeout.
     pub catch_up_s: Option<f64>,
-    /// From then until no replica has anything left to do, in seconds; none: it took longer than is waited.
+    /// Seconds from convergence until all replicas are idle, or `None` on timeout.
     pub rest_s: Option<f64>,
-    /// Confirmed writes, warm-up included, by the time from the first request to equal states everywhere.
+    /// Acknowledged writes, including the warm-up, per second from the first request until
+    /// convergence.
     pub everywhere_a_second: Option<f64>,
-    /// What the broker carried for each confirmed write, until all was at rest or that was not waited for longer.
+    /// Broker traffic per acknowledged write, counted until the cluster was idle or the wait timed
+    /// out.
     pub cost: Cost,
-    /// Writes that were answered with anything but 200.
+    /// Writes that received a status other than 200.
     pub refused: u64,
-    /// Messages that the broker had not delivered when the last write was answered.
+    /// Messages still undelivered when the last write was acknowledged.
     pub waiting: u64,
-    /// The longest time without a frame to everyone, in milliseconds: of a combiner, how long it stood still.
+    /// Longest gap between broadcasts in milliseconds. In combined mode, this is the combiner's
+    /// longest stall.
     pub longest_pause_ms: f64,
-    /// Requests for repair.
+    /// Repair requests sent.
     pub repairs_asked: u64,
 }
 
-/// What should be zero, over all of a case.
+/// Counters that should stay at zero throughout a case.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Trouble {
-    /// Frames that the broker refused, returned, or left open.
+    /// Frames that the broker rejected, returned or never confirmed.
     pub unsent: u64,
     /// Messages that may have been delivered twice.
     pub redelivered: u64,
-    /// Messages that were to be delivered and were not, at the end: an inbox was full, or they came too late to be
-    /// worth anything, or the cluster was not at rest.
+    /// Messages still undelivered at the end, because an inbox was full, they expired, or the
+    /// cluster was not idle yet.
     pub undelivered: u64,
-    /// Links that broke.
+    /// Broker connections that failed and were reopened.
     pub reconnections: u64,
-    /// Times that a replica found its process stopped for more than 2 s.
+    /// Number of times that a replica detected a process pause of more than 2 s.
     pub freeze_gaps: u64,
-    /// Requests for repair while there was one write at a time.
+    /// Repair requests sent before the load phase.
     pub repairs_at_leisure: u64,
 }
 
-/// A case's row.
+/// All results of one case.
 #[derive(Clone, Debug, Serialize)]
 pub struct Measured {
-    /// Its name.
+    /// The name of the case.
     pub name: String,
-    /// How many replicas.
+    /// The number of replicas.
     pub replicas: usize,
-    /// How their frames got to everyone.
+    /// The label of the broadcast mode.
     pub way: String,
-    /// How long the cluster took from nothing to all being ready, in seconds.
+    /// Seconds until all replicas were started and ready.
     pub start_s: f64,
-    /// One write at a time.
+    /// The results of the latency phase.
     pub latency: Latency,
-    /// What one write costs that comes alone, with the announcements that follow it; none if the cluster did not come
-    /// to rest.
+    /// Broker traffic per isolated write, including the announcements that follow it. `None` if the
+    /// cluster did not become idle.
     pub spaced: Option<Cost>,
-    /// As many as go.
+    /// The results of the load phase.
     pub load: Load,
-    /// What should be zero.
+    /// Counters that should be zero.
     pub trouble: Trouble,
-    /// How long all that took, in seconds.
+    /// Total duration of the case in seconds.
     pub took_s: f64,
 }
 
-/// For numbers a second.
+/// Returns the rate of `count` events in `time`, per second.
 pub fn a_second(count: u64, time: Duration) -> f64 {
     count as f64 / time.as_secs_f64()
 }

@@ -1,10 +1,10 @@
-//! Sees when replicas take frames in, without asking them: between a replica and its link stands a broker's link that
-//! looks at what passes.
+//! Records when each replica merges a write, by wrapping its broker connection instead of polling.
 //!
-//! A delivery is handed to the component in one call, and the host's next act on the link comes after that call. So the
-//! time of that act is a time at which the replica shows what was delivered: later than the truth by what the host does
-//! in between, which is microseconds. Which delivery brings a write is told by its value, which stands in the frame as
-//! it was written. That the write is shown then is checked with requests, after it has been timed.
+//! The host passes a delivery to the component in one call, and uses the connection again only
+//! after that call returns. That next use therefore marks a time at which the write is readable, at
+//! most microseconds late. The delivery that carries a write is recognized by the written value,
+//! which appears verbatim in the frame. After timing a write, the latency phase confirms with a
+//! read that it is visible.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use dayfly_engine::{AmqpBroker, Attachment, Broker, BrokerError, Link, LinkEvent
 use dayfly_tests::bench::cluster_keys;
 use tokio::sync::Notify;
 
-/// What all links of a cluster have seen.
+/// Collects observations from all broker connections of a cluster.
 #[derive(Default)]
 pub struct Sight {
     cluster: String,
@@ -26,37 +26,37 @@ pub struct Sight {
     pauses: Mutex<Option<Pauses>>,
 }
 
-/// A write that is looked for.
+/// The write whose propagation is being timed.
 struct Sought {
     value: Vec<u8>,
-    /// When each replica had it.
+    /// When each replica merged the write, by replica index. `None` if it has not yet.
     had: Vec<Option<Instant>>,
 }
 
-/// The pauses between frames for everyone.
+/// Tracks the longest gap between broadcasts.
 struct Pauses {
     last: Instant,
     longest: Duration,
 }
 
 impl Sight {
-    /// For the frames of this cluster, sealed or not.
+    /// Creates an observer for `cluster`. It decrypts frames if cluster keys are configured.
     pub fn of(cluster: &str) -> anyhow::Result<Self> {
         let keys = cluster_keys().as_deref().map(ClusterKeys::parse).transpose().map_err(anyhow::Error::msg)?;
         Ok(Self { cluster: cluster.to_owned(), keys: keys.unwrap_or_default(), ..Self::default() })
     }
 
-    /// Begins to look for a value, which the writer will have by itself.
+    /// Starts tracking `value`. The replica at index `writer` counts as having it already.
     pub fn seek(&self, value: &str, writer: usize, replicas: usize) {
         let mut had = vec![None; replicas];
         had[writer] = Some(Instant::now());
         *lock(&self.sought) = Some(Sought { value: value.as_bytes().to_vec(), had });
     }
 
-    /// Waits until all replicas have it. Gives when the last one had it.
+    /// Waits until all replicas have the tracked write, and returns when the last one merged it.
     pub async fn found_by_all(&self) -> Instant {
         loop {
-            // Before the look, so that what happens between the two is not missed.
+            // Register before checking, so that a notification in between is not missed.
             let notified = self.all_have_it.notified();
             let last = lock(&self.sought).as_ref().and_then(Sought::had_by_all);
             if let Some(last) = last {
@@ -67,17 +67,17 @@ impl Sight {
         }
     }
 
-    /// How many have it, for people who wait in vain.
+    /// Returns how many replicas have the tracked write, for use in timeout errors.
     pub fn found_by(&self) -> usize {
         lock(&self.sought).as_ref().map_or(0, |sought| sought.had.iter().flatten().count())
     }
 
-    /// Begins to measure the pauses between frames for everyone.
+    /// Starts measuring the gaps between broadcasts.
     pub fn time_pauses(&self) {
         *lock(&self.pauses) = Some(Pauses { last: Instant::now(), longest: Duration::ZERO });
     }
 
-    /// The longest since then, the one that lasts included.
+    /// Stops measuring gaps between broadcasts and returns the longest, including the current one.
     pub fn longest_pause(&self) -> Duration {
         lock(&self.pauses).take().map_or(Duration::ZERO, |pauses| pauses.longest.max(pauses.last.elapsed()))
     }
@@ -118,17 +118,17 @@ impl Sought {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // What is in there is sound wherever a holder stopped.
+    // Poisoning is harmless: the data is valid wherever a lock holder panics.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The broker of one replica.
+/// A broker wrapper that reports one replica's traffic to the observer.
 pub struct SeenBroker {
-    /// What does the work.
+    /// The wrapped broker.
     pub broker: AmqpBroker,
-    /// Which replica's.
+    /// The index of the replica.
     pub replica: usize,
-    /// What sees it.
+    /// The observer shared by the whole cluster.
     pub sight: Arc<Sight>,
 }
 
@@ -136,7 +136,7 @@ struct SeenLink {
     link: Box<dyn Link>,
     replica: usize,
     sight: Arc<Sight>,
-    /// What was sought has been delivered, and the component is being called with it.
+    /// Whether the last delivery contained the tracked write, which the component is now merging.
     carries: bool,
 }
 

@@ -1,28 +1,28 @@
-//! How times are spread.
+//! Computes percentiles of measured durations.
 
 use std::time::Duration;
 
 use serde::Serialize;
 
-/// The middle and the end of a number of times, in milliseconds.
+/// The median, 99th percentile and maximum of a set of durations, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct Spread {
-    /// How many there were.
+    /// The number of durations.
     pub samples: usize,
-    /// Half of them were at most this.
+    /// The median.
     pub p50_ms: f64,
-    /// 99 in 100 were at most this.
+    /// The 99th percentile.
     pub p99_ms: f64,
-    /// The greatest.
+    /// The maximum.
     pub max_ms: f64,
 }
 
 impl Spread {
-    /// None of no times.
+    /// Computes the percentiles of `times`, or returns `None` if it is empty.
     pub fn of(mut times: Vec<Duration>) -> Option<Self> {
         times.sort_unstable();
         let max_ms = milliseconds(*times.last()?);
-        // The nearest rank: a time that was measured, and none between two.
+        // Use the nearest-rank method, without interpolation.
         let at = |part: f64| milliseconds(times[(part * times.len() as f64).ceil() as usize - 1]);
         Some(Self { samples: times.len(), p50_ms: at(0.5), p99_ms: at(0.99), max_ms })
     }

@@ -1,50 +1,50 @@
-//! The table: a line a quantity, a column a case, so that the ways stand side by side.
+//! Formats the results as a table, with one row per metric and one column per case.
 
 use std::fmt::Write;
 
 use crate::measured::{Cost, Measured, Trouble};
 use crate::spread::Spread;
 
-/// What of a cost a line shows.
+/// A row label and the function that extracts the row's value.
 type Quantity = (&'static str, fn(Cost) -> f64);
 
 const LABEL_WIDTH: usize = 37;
 const COLUMN_WIDTH: usize = 9;
 
-/// The table of these cases.
+/// Renders the results table for `cases`.
 pub fn table(cases: &[Measured]) -> String {
     let mut table = Table { cases, text: String::new() };
     table.line("replicas", |case| case.replicas.to_string());
     table.line("", |case| case.way.clone());
-    table.heading("one write at a time, ms");
+    table.heading("single writes, ms");
     table.line("  writes timed", |case| or_none(case.latency.to_all, |spread| spread.samples.to_string()));
-    table.spread("  request to answer", |case| case.latency.to_confirmed);
-    table.spread("  answer to presence on all", |case| case.latency.confirmed_to_all);
-    table.spread("  request to presence on all", |case| case.latency.to_all);
-    table.heading("a write that comes alone");
+    table.spread("  response time", |case| case.latency.to_confirmed);
+    table.spread("  response until all have it", |case| case.latency.confirmed_to_all);
+    table.spread("  time until all have it", |case| case.latency.to_all);
+    table.heading("traffic of a single write");
     table.cost(|case| case.spaced);
-    table.heading("writes as fast as they are confirmed");
+    table.heading("under load");
     table.line("  clients", |case| case.load.clients.to_string());
-    table.line("  writes/s, confirmed", |case| number(case.load.confirmed_a_second));
-    table.line("  writes/s, until all replicas have all", |case| or_none(case.load.everywhere_a_second, number));
-    table.spread("  request to answer, ms", |case| case.load.to_confirmed);
-    table.line("  until all replicas have all, s", |case| or_none(case.load.catch_up_s, number));
-    table.line("  then until nothing is left to do, s", |case| or_none(case.load.rest_s, number));
-    table.line("  messages waiting at the end", |case| case.load.waiting.to_string());
-    table.line("  longest without frame to all, ms", |case| number(case.load.longest_pause_ms));
-    table.line("  writes refused", |case| case.load.refused.to_string());
-    table.line("  repairs asked for", |case| case.load.repairs_asked.to_string());
+    table.line("  confirmed writes per second", |case| number(case.load.confirmed_a_second));
+    table.line("  replicated writes per second", |case| or_none(case.load.everywhere_a_second, number));
+    table.spread("  response time, ms", |case| case.load.to_confirmed);
+    table.line("  time to converge, s", |case| or_none(case.load.catch_up_s, number));
+    table.line("  further time until idle, s", |case| or_none(case.load.rest_s, number));
+    table.line("  messages undelivered at the end", |case| case.load.waiting.to_string());
+    table.line("  longest broadcast gap, ms", |case| number(case.load.longest_pause_ms));
+    table.line("  writes rejected", |case| case.load.refused.to_string());
+    table.line("  repair requests", |case| case.load.repairs_asked.to_string());
     table.cost(|case| Some(case.load.cost));
     table.heading("should be zero");
-    table.trouble("  repairs at one write at a time", |trouble| trouble.repairs_at_leisure);
+    table.trouble("  repair requests without load", |trouble| trouble.repairs_at_leisure);
     table.trouble("  frames failed or returned", |trouble| trouble.unsent);
-    table.trouble("  messages delivered again", |trouble| trouble.redelivered);
+    table.trouble("  messages redelivered", |trouble| trouble.redelivered);
     table.trouble("  messages never delivered", |trouble| trouble.undelivered);
-    table.trouble("  links broken", |trouble| trouble.reconnections);
-    table.trouble("  process stopped for 2 s", |trouble| trouble.freeze_gaps);
-    table.heading("the benchmark itself, s");
-    table.line("  start of the cluster", |case| number(case.start_s));
-    table.line("  all of it", |case| number(case.took_s));
+    table.trouble("  broker reconnections", |trouble| trouble.reconnections);
+    table.trouble("  process pauses over 2 s", |trouble| trouble.freeze_gaps);
+    table.heading("benchmark duration, s");
+    table.line("  cluster startup", |case| number(case.start_s));
+    table.line("  total", |case| number(case.took_s));
     table.text
 }
 
@@ -55,7 +55,7 @@ struct Table<'a> {
 
 impl Table<'_> {
     fn heading(&mut self, heading: &str) {
-        // Writing to a string does not fail; so below.
+        // Writing to a `String` cannot fail.
         let _ = writeln!(self.text, "{heading}");
     }
 
@@ -74,11 +74,11 @@ impl Table<'_> {
 
     fn cost(&mut self, cost: impl Fn(&Measured) -> Option<Cost>) {
         let quantities: [Quantity; 5] = [
-            ("  messages published a write", |cost| cost.published),
-            ("  messages delivered a write", |cost| cost.delivered),
-            ("  bytes published a write", |cost| cost.published_bytes),
-            ("  bytes delivered a write", |cost| cost.delivered_bytes),
-            ("    of these, by repair", |cost| cost.repair_bytes),
+            ("  messages published per write", |cost| cost.published),
+            ("  messages delivered per write", |cost| cost.delivered),
+            ("  bytes published per write", |cost| cost.published_bytes),
+            ("  bytes delivered per write", |cost| cost.delivered_bytes),
+            ("    of which repair", |cost| cost.repair_bytes),
         ];
         for (label, quantity) in quantities {
             self.line(label, |case| or_none(cost(case), |cost| number(quantity(cost))));
@@ -94,7 +94,7 @@ fn or_none<T>(value: Option<T>, shown: impl Fn(T) -> String) -> String {
     value.map_or_else(|| "none".to_owned(), shown)
 }
 
-/// Three digits that matter, and no more after the point.
+/// Formats `value` with up to three decimals, using fewer as the value grows.
 fn number(value: f64) -> String {
     match value {
         value if value < 0.000_5 => "0".to_owned(),

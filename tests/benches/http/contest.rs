@@ -1,4 +1,4 @@
-//! The servers and workloads that are compared.
+//! Measures the HTTP throughput of several Dayfly and Redis configurations.
 
 use anyhow::{Context, Result, ensure};
 use dayfly_tests::client::Client;
@@ -14,10 +14,10 @@ use crate::wrk::{KEYS, Script, Seen};
 /// The numbers of concurrent clients.
 pub const CLIENTS: [u32; 3] = [1, 16, 128];
 
-/// How many ids of sequenced keys they cycle through.
+/// Number of client ids that the load generator cycles through for sequenced idempotency keys.
 const CLIENT_IDS: u32 = 1_024;
 
-/// A line of the table: the medians for each number of clients.
+/// One row of the results table, with the median for each number of clients.
 #[derive(Serialize)]
 pub struct Row {
     pub name: &'static str,
@@ -26,7 +26,7 @@ pub struct Row {
     pub processor_us: [f64; CLIENTS.len()],
 }
 
-/// Measures every row in each round, so that changes of the machine's speed affect all alike.
+/// Measures every configuration in each round, so that changes in machine speed affect all equally.
 pub fn run(extent: Extent) -> Result<Vec<Row>> {
     let node = |arguments: &[&str]| {
         let node = Node::start(&fresh_cluster("http"), "a", arguments)?;
@@ -42,7 +42,8 @@ pub fn run(extent: Extent) -> Result<Vec<Row>> {
         ("`node`, no idempotency keys", confirmed.url(), Script::increments()?),
         ("`node --confirm local`, default clients", local.url(), default_client(local.url(), CLIENT_IDS)?),
         ("`node --confirm local`, no idempotency keys", local.url(), Script::increments()?),
-        // While one replica pauses, the others must not reach the next key of a waiting request.
+        // Use more client ids: while one replica pauses, the others must not reach the next
+        // idempotency key of a client whose request is waiting.
         ("`up`, default clients", up.url(), default_client(up.url(), 8 * CLIENT_IDS)?),
         ("Redis, `appendfsync everysec`", &every_second.url, Script::gets("/INCR/")?),
         ("Redis, `appendfsync always`", &always.url, Script::gets("/INCR/")?),
@@ -84,7 +85,7 @@ fn create_keys(url: &str) -> Result<String> {
     Ok(token)
 }
 
-/// The median, or 0 without values.
+/// Returns the median of `values`, or 0 if there are none.
 pub fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);

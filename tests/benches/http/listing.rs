@@ -1,4 +1,5 @@
-//! A node with very many keys: how long a page of their list takes, and what memory is left of them when they are deleted.
+//! Measures the time to list a page of keys in a large database, and memory use after deleting all
+//! keys.
 
 use std::time::{Duration, Instant};
 
@@ -10,33 +11,33 @@ use serde_json::Value;
 
 use crate::contest::median;
 
-/// A list of so many keys.
+/// The listing time at one database size.
 #[derive(Serialize)]
 pub struct Listing {
     pub keys: usize,
-    /// The median over all of its pages.
+    /// Median time per page in milliseconds.
     pub page_ms: f64,
 }
 
-/// The memory of a node's process, in MiB.
+/// Resident memory of the node's process, in MiB.
 #[derive(Serialize)]
 pub struct Memory {
     pub empty: u64,
-    /// With all keys of the longer list.
+    /// Memory with the larger number of keys.
     pub full: u64,
-    /// After all of them were deleted.
+    /// Memory after all keys were deleted.
     pub emptied: u64,
 }
 
-/// How long a node has to give memory back.
+/// Maximum time to wait for the node to release memory.
 const GIVES_BACK_MAX: Duration = Duration::from_secs(60);
-/// How long the broker has to take what was written.
+/// Maximum time to retry a batch while the outbox is full.
 const TAKEN_MAX: Duration = Duration::from_secs(60);
 
-/// Keys of a batch, and of a page.
+/// Keys per write batch and per listing page.
 const AT_ONCE: usize = 1_000;
 
-/// Writes ever more keys, and reads the list at each of these numbers.
+/// Grows the database to each size in `numbers` and times the listing, then deletes all keys.
 pub fn measure(numbers: [usize; 2]) -> Result<([Listing; 2], Memory)> {
     let node = Node::start(&fresh_cluster("keys"), "a", &["--store-mib", "1024", "--confirm", "local"])?;
     node.await_ready()?;
@@ -64,7 +65,7 @@ pub fn measure(numbers: [usize; 2]) -> Result<([Listing; 2], Memory)> {
     Ok((listings, memory))
 }
 
-/// Sends an operation for each key of a batch.
+/// Sends one batch with an operation for each key, starting at key number `from`.
 fn send(node: &Node, from: usize, operation: impl Fn(&str) -> String) -> Result<()> {
     let operations: Vec<String> =
         (from..from + AT_ONCE).map(|number| operation(&format!("user/{number:07}"))).collect();
@@ -73,7 +74,7 @@ fn send(node: &Node, from: usize, operation: impl Fn(&str) -> String) -> Result<
     let until = Instant::now() + TAKEN_MAX;
     loop {
         let answer = node.client()?.send("POST", "/v1/batch", &json, batch.as_bytes())?;
-        // The broker has to take what was written before.
+        // Retry on 503, which means that the broker has not confirmed earlier writes yet.
         if answer.status != 503 || Instant::now() > until {
             ensure!(answer.status == 200, "{}: {}", answer.status, String::from_utf8_lossy(&answer.body));
             return Ok(());

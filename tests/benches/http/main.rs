@@ -1,8 +1,8 @@
-//! Requests a second over HTTP, beside Redis behind an HTTP front.
+//! Compares Dayfly's HTTP throughput with that of Redis behind webdis.
 //!
-//! `cargo xtask bench http [--quick] [--json]` runs it, and brings the RabbitMQ, the Redis and the load generator (`wrk`).
-//! All share one machine. Each contestant is measured for a moment in turn, over several rounds, and the median counts: so
-//! whatever else the machine does meets all of them alike.
+//! `cargo xtask bench http [--quick] [--json]` provides RabbitMQ, Redis and the load generator
+//! (`wrk`), which all share one machine. The configurations are measured in turn over several short
+//! rounds, and the median is reported, so that background load affects all of them equally.
 
 mod contest;
 mod listing;
@@ -20,21 +20,21 @@ use crate::contest::{CLIENTS, Row};
 use crate::listing::{Listing, Memory};
 use crate::reconciling::Reconciling;
 
-/// How much is measured.
+/// The duration and data sizes of a run.
 #[derive(Clone, Copy)]
 pub struct Extent {
-    /// How often each contestant has its turn.
+    /// Number of times that each configuration is measured.
     rounds: usize,
-    /// How long that is, in seconds.
+    /// Duration of each measurement in seconds.
     seconds: u32,
-    /// Of how many keys a list is read.
+    /// The database sizes, in keys, at which listing is timed.
     keys: [usize; 2],
 }
 
 const FULL: Extent = Extent { rounds: 9, seconds: 1, keys: [100_000, 1_000_000] };
 const QUICK: Extent = Extent { rounds: 1, seconds: 1, keys: [10_000, 100_000] };
 
-/// All that was measured.
+/// The results of a run, as printed by `--json`.
 #[derive(Serialize)]
 struct Outcome {
     cores: usize,
@@ -81,7 +81,7 @@ fn print(outcome: &Outcome) {
         bytes_a_difference,
         token_us: [new_us, known_us],
     } = outcome;
-    println!("\nRequests a second on {cores} cores, which servers, broker and clients share\n");
+    println!("\nRequests per second on {cores} cores, shared by the servers, the broker and the load generator\n");
     let last = clients.len() - 1;
     let columns = clients.map(|clients| clients.to_string()).join(" | ");
     println!("| clients | {columns} | CPU time per request, {} clients |", clients[last]);
@@ -93,14 +93,16 @@ fn print(outcome: &Outcome) {
     let Memory { empty, full, emptied } = memory_mib;
     let Reconciling { missed, removed, both } = bytes_a_difference;
     let keys = listing[1].keys;
-    println!("\n| | seen | beside |\n|---|---|---|");
+    println!("\n| measurement | result | for comparison |\n|---|---|---|");
     for Listing { keys, page_ms } in listing {
-        println!("| a page of 1,000 of {keys} keys | {page_ms:.2} ms | |");
+        println!("| listing a page of 1,000 keys out of {keys} | {page_ms:.2} ms | |");
     }
     println!(
-        "| a difference of two replicas, of 20 among 100,000 entries: missed, removed, both | {missed:.0}, {removed:.0}, {both:.0} bytes | 8: \
+        "| repair overhead per difference: missed write, removal, mixed | {missed:.0}, {removed:.0}, {both:.0} bytes | 8 bytes for \
          the hash of a dot |"
     );
-    println!("| memory after {keys} keys were deleted | {emptied} MiB | {empty} before, {full} with them |");
-    println!("| checking a token that was seen before | {known_us:.1} µs | {new_us:.0} µs for a new one (EdDSA) |");
+    println!(
+        "| memory after creating and deleting {keys} keys | {emptied} MiB | {empty} MiB before, {full} MiB with the keys |"
+    );
+    println!("| checking an access token seen before | {known_us:.1} µs | {new_us:.0} µs for a new one (EdDSA) |");
 }

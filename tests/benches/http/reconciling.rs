@@ -1,15 +1,15 @@
-//! How many bytes two replicas spend on finding out how they differ.
+//! Measures the bytes that repair spends on finding the differences between two replicas.
 
 use anyhow::Result;
 use dayfly_simulation::stock::{Kind, Stock, reconcile};
 use serde::Serialize;
 
-/// 100,000 entries of 100 writers.
+/// The shared state: 100,000 entries from 100 writers.
 const STOCK: Stock = Stock { writers: 100, each: 1_000 };
-/// In how many places they differ.
+/// Number of entries in which the two replicas differ.
 const DIFFERENCES: u64 = 20;
 
-/// The bytes for each difference, beyond what the entries themselves hold.
+/// Repair overhead in bytes per difference, excluding the entries themselves.
 #[derive(Serialize)]
 pub struct Reconciling {
     pub missed: f64,
@@ -17,7 +17,7 @@ pub struct Reconciling {
     pub both: f64,
 }
 
-/// Counts them: two replicas under virtual time, whose frames are looked at.
+/// Simulates a repair for each kind of difference and counts the bytes in its frames.
 pub fn count() -> Result<Reconciling> {
     let bytes = |kind| anyhow::Ok(reconcile(STOCK, kind, DIFFERENCES)?.beyond() as f64 / DIFFERENCES as f64);
     Ok(Reconciling { missed: bytes(Kind::Missed)?, removed: bytes(Kind::Removed)?, both: bytes(Kind::Both)? })

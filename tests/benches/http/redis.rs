@@ -1,4 +1,4 @@
-//! Redis with an append-only file, and webdis in front of it, which speaks HTTP.
+//! Runs Redis with an append-only file behind webdis, an HTTP front end, as the baseline.
 
 use std::fs;
 use std::net::TcpStream;
@@ -11,19 +11,20 @@ use dayfly_test_support::ScratchPath;
 use dayfly_test_support::port::free_port;
 use serde_json::json;
 
-/// How long each may take to listen.
+/// Maximum time for each server to start listening.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Both, until this is dropped.
+/// A running Redis and webdis pair. Dropping it kills both processes.
 pub struct Redis {
     processes: Vec<Child>,
     folder: ScratchPath,
-    /// Where webdis listens.
+    /// The base URL of webdis.
     pub url: String,
 }
 
 impl Redis {
-    /// Starts them on free loopback ports with an empty database. `sync` sets `appendfsync`.
+    /// Starts Redis and webdis on free loopback ports, with an empty database. `sync` sets
+    /// `appendfsync`.
     pub fn start(sync: &str) -> Result<Self> {
         let folder = ScratchPath::new("redis");
         fs::create_dir_all(&folder)?;
@@ -73,7 +74,7 @@ impl Redis {
 impl Drop for Redis {
     fn drop(&mut self) {
         for process in self.processes.iter_mut().rev() {
-            // Either has ended by itself, which is as good.
+            // Ignore errors, since the process may have exited already.
             let _ = process.kill();
             let _ = process.wait();
         }

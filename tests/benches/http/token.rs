@@ -1,4 +1,4 @@
-//! What the check of an access token costs, through the component in wasmtime.
+//! Measures the cost of checking an access token in the component, under Wasmtime.
 
 use std::time::Instant;
 
@@ -10,11 +10,12 @@ use dayfly_tests::component::runtime;
 
 use crate::contest::median;
 
-/// Microseconds for an increment with a token of EdDSA for one prefix: the first time, and when it was seen before.
+/// Returns the median time in microseconds to authorize an increment with an EdDSA token: first for
+/// a new token, then for one seen before.
 pub fn check_us() -> Result<[f64; 2]> {
     let [private, public] = new_ed25519_keys("bench", [7; 32]);
     let runtime = runtime()?.with_keys(Keys { token_keys: Some(public.into()), ..Keys::default() });
-    let gate = Gate::of(&runtime.map_err(Error::msg)?).context("it has keys")?;
+    let gate = Gate::of(&runtime.map_err(Error::msg)?).context("the runtime has no token keys")?;
     let signer = TokenKeys::parse(&private).map_err(Error::msg)?;
     let request = |user| {
         let grant = Grant { may: vec![Right::Read, Right::Write], prefix: format!("user-{user}-"), types: None };
@@ -30,7 +31,7 @@ pub fn check_us() -> Result<[f64; 2]> {
     let requests: Vec<Request> = (0..500).map(request).collect::<Result<_>>()?;
     let time = |request| {
         let began = Instant::now();
-        ensure!(gate.check(request)?.is_ok(), "the token was refused");
+        ensure!(gate.check(request)?.is_ok(), "the token was rejected");
         Ok(began.elapsed().as_secs_f64() * 1e6)
     };
     let round = || anyhow::Ok(median(requests.iter().map(time).collect::<Result<Vec<_>>>()?.into_iter()));

@@ -1,4 +1,4 @@
-//! The load generator: `wrk`, one thread of it.
+//! Generates HTTP load with single-threaded `wrk` and parses its results.
 
 use std::fs;
 use std::process::Command;
@@ -6,16 +6,17 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 use dayfly_test_support::ScratchPath;
 
-/// What is sent, and how the figures come back.
+/// A temporary Lua script that makes `wrk` build requests and print its results.
 pub struct Script(ScratchPath);
 
-/// What `wrk` saw.
+/// The results of one `wrk` run.
 pub struct Seen {
-    /// Answers a second.
+    /// Completed requests per second.
     pub requests_a_second: f64,
-    /// The median time from a request to its answer.
+    /// Median response time in milliseconds.
     pub latency_ms: f64,
-    /// The processor time of the whole machine for each answer: of server, broker, clients and kernel.
+    /// CPU time per request in microseconds, for the whole machine: server, broker, clients and
+    /// kernel.
     pub processor_us: f64,
 }
 
@@ -23,18 +24,19 @@ const TELL: &str = "
 function done(summary, latency, requests)
   local e = summary.errors
   local failed = e.connect + e.read + e.write + e.status + e.timeout
-  io.write(string.format('told %d %d %d %d\\n', summary.requests, summary.duration, latency:percentile(50), failed))
+  io.write(string.format('result %d %d %d %d\\n', summary.requests, summary.duration, latency:percentile(50), failed))
 end
 ";
 
-/// Each request is for a random one of this many keys.
+/// Number of keys from which each request picks one at random.
 pub const KEYS: u32 = 10_000;
 
 const INCREMENT_HEAD: &str = r"content-type: application/json\r\ncontent-length: 15\r\n";
 const INCREMENT_BODY: &str = r#"{"increment":1}"#;
 
-/// Sequenced idempotency keys. A script does not know its connection, so it cycles through many
-/// more ids than there are clients, and none has two requests in flight. Later runs continue them.
+/// Lua code that generates sequenced idempotency keys. A script cannot identify its connection, so
+/// it cycles through many more client ids than there are connections, and no id has two requests in
+/// flight. Sequence numbers start from the clock, so that they keep increasing across runs.
 const SEQUENCED_KEYS: &str = "
 local sent, first = 0, os.time() % 1000000 * 1000
 local function next_key()
@@ -45,25 +47,26 @@ end
 ";
 
 impl Script {
-    /// Increments without an idempotency key or a session.
+    /// Creates a script that sends increments without an idempotency key or a session token.
     pub fn increments() -> Result<Self> {
         Self::write("", "POST /v1/data/gcounter/", INCREMENT_HEAD, INCREMENT_BODY)
     }
 
-    /// Increments with the headers that the JavaScript and Python clients send by default, from
-    /// this many client ids.
+    /// Creates a script that sends increments from `ids` client ids, with the default headers of
+    /// the JavaScript and Python clients.
     pub fn default_client(token: &str, ids: u32) -> Result<Self> {
         let session = format!(r"prefer: wait=5\r\ndayfly-after: {token}\r\n");
         let headers = format!(r"{INCREMENT_HEAD}{session}idempotency-key: ' .. next_key() .. '\r\n");
         Self::write(&format!("local ids = {ids}{SEQUENCED_KEYS}"), "POST /v1/data/gcounter/", &headers, INCREMENT_BODY)
     }
 
-    /// GETs of a path that ends with the key.
+    /// Creates a script that sends GET requests to `prefix` followed by a random key.
     pub fn gets(prefix: &str) -> Result<Self> {
         Self::write("", &format!("GET {prefix}"), "", "")
     }
 
-    /// `start`, `headers` and `body` are pieces of a Lua string in single quotes.
+    /// Writes the script file. `start`, `headers` and `body` are inserted into a single-quoted Lua
+    /// string.
     fn write(definitions: &str, start: &str, headers: &str, body: &str) -> Result<Self> {
         let request = format!(
             r"'{start}key-' .. math.random(0, {KEYS} - 1) .. ' HTTP/1.1\r\nhost: localhost\r\n{headers}\r\n{body}'"
@@ -74,7 +77,7 @@ impl Script {
         Ok(Self(file))
     }
 
-    /// Has so many clients ask for so many seconds.
+    /// Runs the script against `url` with `clients` connections for `seconds` seconds.
     pub fn run(&self, url: &str, clients: u32, seconds: u32) -> Result<Seen> {
         let mut wrk = Command::new("wrk");
         wrk.args(["-t1", &format!("-c{clients}"), &format!("-d{seconds}s"), "-s"]).arg(&*self.0).arg(url);
@@ -83,9 +86,9 @@ impl Script {
         let processor_us = busy_us()? - busy_before_us;
         let text = String::from_utf8_lossy(&output.stdout);
         let told =
-            text.lines().find_map(|line| line.strip_prefix("told ")).with_context(|| format!("wrk {url}: {text}"))?;
+            text.lines().find_map(|line| line.strip_prefix("result ")).with_context(|| format!("wrk {url}: {text}"))?;
         let numbers: Vec<f64> = told.split(' ').map(str::parse).collect::<Result<_, _>>()?;
-        let [requests, duration_us, latency_us, failed] = numbers[..] else { bail!("wrk told {told}") };
+        let [requests, duration_us, latency_us, failed] = numbers[..] else { bail!("unexpected wrk output: {told}") };
         ensure!(failed == 0.0 && requests > 0.0, "{url}: {failed} of {requests} requests failed");
         Ok(Seen {
             requests_a_second: requests * 1e6 / duration_us,
@@ -95,14 +98,14 @@ impl Script {
     }
 }
 
-/// For how long all processors together have worked since the machine started.
+/// Returns the busy time of all CPUs since boot, in microseconds.
 fn busy_us() -> Result<f64> {
-    /// Linux counts in hundredths of a second.
+    /// `/proc/stat` counts in hundredths of a second.
     const TICK_US: f64 = 10_000.0;
     let stat = fs::read_to_string("/proc/stat").context("/proc/stat")?;
     let ticks: Vec<f64> = stat.split_whitespace().skip(1).map_while(|field| field.parse().ok()).collect();
     let [user, nice, system, _idle, _iowait, irq, softirq, ..] = ticks[..] else {
-        bail!("/proc/stat does not begin with the times of the processors");
+        bail!("/proc/stat does not begin with the CPU times");
     };
     Ok((user + nice + system + irq + softirq) * TICK_US)
 }

@@ -1,4 +1,4 @@
-//! What an hour of a database costs, by what follows an answer.
+//! Measures the hourly cost of a database on Lambda for several linger settings.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,66 +10,66 @@ use dayfly_tests::platform::{Bill, Platform, Settings};
 use serde::Serialize;
 use serde_json::json;
 
-/// How many replicas: environments, of which each is invoked once a minute with a write.
+/// Number of execution environments. Each one runs a replica and receives one write per minute.
 pub const REPLICAS: usize = 16;
-/// The function's memory: three times the usual store fits.
+/// The function's memory size, enough for three times the default store size.
 pub const MEMORY_MIB: u32 = 256;
-/// Between two invocations, whichever environment it is.
+/// Interval between invocations, across all environments.
 const EVERY: Duration = Duration::from_millis(60_000 / REPLICAS as u64);
-/// How often all are woken at first until each has the whole database.
+/// Maximum number of times to wake all replicas while waiting for them to bootstrap.
 const WAKES: usize = 10;
 
-/// USD for a GB-second on x86-64 and for a million requests; the same figures as in crates/cli/src/pricing/price.rs,
-/// from AWS's price list for us-east-1.
+/// Price in USD per GB-second on x86-64. This and the request price below are from AWS's price list
+/// for us-east-1, as in `crates/cli/src/pricing/price.rs`.
 const GB_S_USD: f64 = 0.000_016_666_7;
 const MILLION_REQUESTS_USD: f64 = 0.20;
 
-/// A way to go on after an answer.
+/// A linger setting, which decides how long a function keeps running after it responds.
 pub struct Case {
-    /// As a filter names it.
+    /// The name that the command-line filter is matched against.
     pub name: &'static str,
-    /// For people.
+    /// The column label in the results table.
     pub shown: &'static str,
-    /// `DAYFLY_LINGER`.
+    /// The value of `DAYFLY_LINGER`.
     linger: &'static str,
 }
 
-/// The usual way; a fixed time; and the rule of the original, Lasp on Lambda, whose functions ran for 30 s whatever
-/// there was to do.
+/// The linger settings to compare: the default, a fixed 10 s, and the 30 s for which the functions
+/// of Lasp on Lambda always ran.
 pub const CASES: [Case; 3] = [
     Case { name: "lambda/hour/quiet", shown: "quiet", linger: "quiet" },
     Case { name: "lambda/hour/linger-10", shown: "10 s", linger: "10" },
     Case { name: "lambda/hour/original-30", shown: "30 s", linger: "30" },
 ];
 
-/// What was counted, and what an hour of it costs.
+/// The measured usage of one case, and the cost extrapolated from it.
 #[derive(Clone, Debug, Serialize)]
 pub struct Hour {
     /// The case's name.
     pub name: &'static str,
-    /// For people.
+    /// The column label in the results table.
     pub shown: &'static str,
-    /// How long writes were made, in seconds.
+    /// Duration of the write workload in seconds.
     pub window_s: u64,
-    /// What was counted of them, until the last environment was frozen.
+    /// Usage billed for the workload, until the last environment was frozen.
     pub counted: Bill,
-    /// From the event to the write's answer: half of them took at most this, in milliseconds.
+    /// Median response time of a write in milliseconds.
     pub answer_p50_ms: f64,
-    /// The slowest answer, in milliseconds.
+    /// Maximum response time of a write in milliseconds.
     pub answer_max_ms: f64,
-    /// Milliseconds billed for each invocation.
+    /// Average billed duration per invocation in milliseconds.
     pub billed_ms_each: f64,
-    /// GB-seconds an hour.
+    /// GB-seconds per hour.
     pub hour_gb_s: f64,
-    /// Requests an hour.
+    /// Requests per hour.
     pub hour_requests: f64,
-    /// USD an hour, nothing of it free.
+    /// Cost in USD per hour, ignoring the free tier.
     pub hour_usd: f64,
-    /// USD in a month of 30 days, nothing of it free.
+    /// Cost in USD per 30 days, ignoring the free tier.
     pub month_usd: f64,
 }
 
-/// Writes for so long, a whole number of minutes.
+/// Runs the write workload for `window`, which must be a whole number of minutes.
 pub fn measure(case: &Case, window: Duration) -> Result<Hour> {
     let variables = vec![("DAYFLY_LINGER".to_owned(), case.linger.to_owned())];
     let settings = Settings { variables, memory_mib: MEMORY_MIB, ..Settings::of(&fresh_cluster("hour")) };
@@ -86,7 +86,7 @@ pub fn measure(case: &Case, window: Duration) -> Result<Hour> {
     });
     ensure!(
         standing.environments.len() == REPLICAS && counted.cold_starts == 0 && most == fewest,
-        "not all took their turns: {standing:?}"
+        "invocations were not evenly distributed: {standing:?}"
     );
     ensure!(counted.requests == rounds * REPLICAS as u64 && counted.errors == 0, "{counted:?}");
     answers.sort_by(f64::total_cmp);
@@ -108,7 +108,7 @@ pub fn measure(case: &Case, window: Duration) -> Result<Hour> {
     })
 }
 
-/// Starts all, and wakes them until each has the whole database.
+/// Starts all replicas and wakes them repeatedly until each has finished bootstrapping.
 fn fill(platform: &Platform) -> Result<()> {
     for _ in 0..WAKES {
         let woken = platform.wake_at_once(REPLICAS, 8)?;
@@ -117,10 +117,11 @@ fn fill(platform: &Platform) -> Result<()> {
             return Ok(());
         }
     }
-    bail!("not all are complete after {WAKES} wakes")
+    bail!("some replicas are still bootstrapping after {WAKES} wakes")
 }
 
-/// A write each [`EVERY`], for so many minutes; gives the times to the answers, in milliseconds.
+/// Sends one write per [`EVERY`] for `rounds` minutes, and returns the response times in
+/// milliseconds.
 fn write(platform: &Platform, rounds: u64) -> Result<Vec<f64>> {
     let begun = Instant::now();
     thread::scope(|scope| {

@@ -1,10 +1,11 @@
-//! The packaged function: how fast it starts, what it holds in memory, and what a database of sixteen replicas costs in
-//! an hour, counted from a real run.
+//! Measures the packaged Lambda function: startup time, memory use, and the hourly cost of a
+//! database with sixteen replicas.
 //!
-//! `cargo xtask bench lambda [--quick] [--json]` runs it on the files of the zip, with a RabbitMQ of its own. The
-//! platform is that of `dayfly_tests::platform`: it freezes processes by SIGSTOP and bills as AWS does. The start has
-//! none of what AWS does before it runs the program (it fetches the zip and makes a virtual machine). Times are not
-//! asserted; that every write is answered and every environment takes its turn is.
+//! `cargo xtask bench lambda [--quick] [--json]` starts a RabbitMQ and runs the files from the zip
+//! under `dayfly_tests::platform`, which freezes processes with SIGSTOP and bills as AWS does. The
+//! startup time excludes the work that AWS does first, such as fetching the zip and creating a
+//! virtual machine. The benchmark asserts that every write succeeds and that all environments are
+//! invoked equally often, but asserts nothing about timings.
 
 mod hour;
 mod memory;
@@ -22,14 +23,14 @@ use crate::hour::{CASES, Hour};
 use crate::memory::Held;
 use crate::start::Start;
 
-/// Names the zip, for its size.
+/// Environment variable that holds the path of the zip, whose size is reported.
 const ZIP_VARIABLE: &str = "DAYFLY_BENCH_ZIP";
 
-/// All that was measured.
+/// The results of a run, as printed by `--json`.
 #[derive(Serialize)]
 struct Outcome {
     cores: usize,
-    /// How many processes waited for a core in the last minute, before and after.
+    /// The one-minute load average before and after the run.
     load_average: [Option<f64>; 2],
     zip_bytes: Option<u64>,
     start: Option<Start>,
@@ -66,7 +67,7 @@ fn main() -> Result<()> {
     };
     ensure!(
         outcome.start.is_some() || outcome.memory.is_some() || !outcome.hours.is_empty(),
-        "no measurement has such a name"
+        "no benchmark matches the filter"
     );
     if arguments.json {
         println!("{}", serde_json::to_string_pretty(&outcome)?);

@@ -1,4 +1,4 @@
-//! What the process of an environment holds in memory.
+//! Measures the memory use of a Lambda execution environment.
 
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::Request;
@@ -7,23 +7,23 @@ use dayfly_tests::platform::{Memory, Platform, Settings};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// How many entries a loaded replica has.
+/// Number of entries to write before the second measurement.
 const ENTRIES: u64 = 10_000;
-/// How many writes go into a batch.
+/// Writes per batch.
 const BATCH: u64 = 500;
 
-/// What it holds, frozen after an invocation.
+/// Memory use of the function's process while it is frozen after an invocation.
 #[derive(Clone, Debug, Serialize)]
 pub struct Held {
-    /// After its first write.
+    /// Memory after the first write.
     pub first_write: Memory,
-    /// With so many entries of 16 bytes each.
+    /// Number of entries at the second measurement, each with a 16-byte value.
     pub entries: u64,
-    /// What it holds then.
+    /// Memory with `entries` entries.
     pub loaded: Memory,
 }
 
-/// Writes into a replica of its own, and looks.
+/// Starts one replica and measures its memory after one write and after many.
 pub fn measure() -> Result<Held> {
     let platform = Platform::start(Settings::of(&fresh_cluster("memory")));
     post(&platform, "/v1/data/lwwregister/first", &json!({"set": "0123456789abcdef"}))?;
@@ -33,7 +33,7 @@ pub fn measure() -> Result<Held> {
             |number| json!({"type": "lwwregister", "key": format!("entry-{number}"), "set": "0123456789abcdef"});
         let operations: Vec<Value> = (batch * BATCH..(batch + 1) * BATCH).map(entry).collect();
         post(&platform, "/v1/batch", &json!(operations))?;
-        // Or the next would start another environment.
+        // Wait for the freeze, or the next request would start another environment.
         platform.await_idle()?;
     }
     let status = platform.ask(&Request { method: "GET".into(), path: "/v1/status".into(), ..Request::default() })?;
@@ -51,10 +51,10 @@ fn post(platform: &Platform, path: &str, body: &Value) -> Result<()> {
     Ok(())
 }
 
-/// What the only environment holds, once it is frozen.
+/// Waits until the only environment is frozen, and returns its memory use.
 fn held(platform: &Platform) -> Result<Memory> {
     platform.await_idle()?;
     let environments = platform.standing().environments;
-    let [only] = environments.as_slice() else { anyhow::bail!("not one environment: {environments:?}") };
+    let [only] = environments.as_slice() else { anyhow::bail!("expected exactly one environment: {environments:?}") };
     only.pid.memory()
 }

@@ -1,4 +1,4 @@
-//! From the start of the process to the first call for an event.
+//! Measures the time from process start until the function requests its first event.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -12,36 +12,36 @@ use dayfly_tests::function::bootstrap_file;
 use dayfly_tests::platform::{Memory, Pid};
 use serde::Serialize;
 
-/// How many starts are timed, after one that is not.
+/// Number of timed starts, after one warm-up start.
 const RUNS: usize = 20;
-/// How long one is waited for.
+/// Maximum time to wait for one start.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How fast it starts.
+/// The startup times of the function.
 #[derive(Clone, Debug, Serialize)]
 pub struct Start {
-    /// How many starts were timed.
+    /// Number of timed starts.
     pub runs: usize,
-    /// Half of them took at most this, in milliseconds.
+    /// Median startup time in milliseconds.
     pub p50_ms: f64,
-    /// The slowest, in milliseconds.
+    /// Maximum startup time in milliseconds.
     pub max_ms: f64,
-    /// What the process holds by then.
+    /// Memory use of the process when it requests its first event.
     pub memory: Memory,
 }
 
-/// A process that is killed when it is dropped.
+/// A child process that is killed on drop.
 struct Killed(Child);
 
 impl Drop for Killed {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // Ignore errors, since the process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Times starts, the files being in the system's cache.
+/// Times repeated starts, after one untimed start that fills the page cache.
 pub fn measure() -> Result<Start> {
     once()?;
     let mut times = Vec::new();
@@ -52,7 +52,7 @@ pub fn measure() -> Result<Start> {
         memory = Some(held);
     }
     times.sort_by(f64::total_cmp);
-    let memory = memory.context("there are runs")?;
+    let memory = memory.context("no start was timed")?;
     Ok(Start { runs: RUNS, p50_ms: times[RUNS.div_ceil(2) - 1], max_ms: times[RUNS - 1], memory })
 }
 
@@ -61,7 +61,7 @@ fn once() -> Result<(Duration, Memory)> {
     let address = listener.local_addr()?;
     let (tell, told) = mpsc::channel();
     thread::spawn(move || {
-        // Until the process is gone and this bench with it: a thread that waits costs nothing.
+        // This thread is never stopped. It blocks in `accept` until the benchmark exits.
         for stream in listener.incoming().map_while(Result::ok) {
             let tell = tell.clone();
             thread::spawn(move || serve(stream, &tell));
@@ -75,7 +75,7 @@ fn once() -> Result<(Duration, Memory)> {
         .env("AWS_LAMBDA_FUNCTION_VERSION", "$LATEST")
         .env("AWS_LAMBDA_FUNCTION_MEMORY_SIZE", "256")
         .env("AWS_REGION", "eu-north-1")
-        // It is spoken to with the first event, and there is none.
+        // Never contacted: the function connects on its first event, and it receives none.
         .env("DAYFLY_BROKER", "amqp://localhost")
         .stdin(Stdio::null());
     if let Ok(folder) = std::env::var("DAYFLY_COMPONENT_DIR") {
@@ -85,11 +85,12 @@ fn once() -> Result<(Duration, Memory)> {
     let process = Killed(command.spawn()?);
     match told.recv_timeout(PATIENCE) {
         Ok(asked) => Ok((asked - begun, Pid::new(process.0.id()).memory()?)),
-        Err(_) => bail!("it does not ask for an event within {PATIENCE:?}; is it the packaged one (DAYFLY_BOOTSTRAP)?"),
+        Err(_) => bail!("no event was requested within {PATIENCE:?}; is DAYFLY_BOOTSTRAP the packaged binary?"),
     }
 }
 
-/// What Lambda answers before the first event; of calls for an event it is told when they came, and they wait.
+/// Serves a minimal Lambda runtime API. Accepts extension registration, and reports the arrival
+/// time of each request for an event without responding to it.
 fn serve(stream: TcpStream, tell: &Sender<Instant>) -> Option<()> {
     let mut reader = BufReader::new(stream);
     loop {

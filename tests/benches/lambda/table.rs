@@ -1,4 +1,4 @@
-//! What was measured, for people.
+//! Formats the results of the Lambda benchmark as text.
 
 use std::fmt::Write;
 
@@ -10,15 +10,15 @@ use crate::hour::{Hour, MEMORY_MIB, REPLICAS};
 const LABEL_WIDTH: usize = 40;
 const COLUMN_WIDTH: usize = 10;
 
-/// A line of the table of hours.
+/// A row of the cost table: its label and the function that formats a cell.
 type Line = (&'static str, fn(&Hour) -> String);
 
-/// All of it.
+/// Renders all results.
 pub fn table(outcome: &Outcome) -> String {
     let mut text = String::new();
     let shown = |load: Option<f64>| load.map_or_else(|| "unknown".to_owned(), |load| format!("{load:.1}"));
     let [before, after] = outcome.load_average;
-    // Writing to a string does not fail; so below.
+    // Writing to a `String` cannot fail.
     let _ = writeln!(
         text,
         "\nThe packaged function on {} cores. Load average: {} before, {} after.\n",
@@ -34,11 +34,11 @@ pub fn table(outcome: &Outcome) -> String {
     }
     if let Some(start) = &outcome.start {
         let times = format!("p50 {:.1} ms, max {:.1} ms of {} runs", start.p50_ms, start.max_ms, start.runs);
-        line("process start to first call for an event", times);
-        line("memory then", memory(start.memory));
+        line("process start to first event request", times);
+        line("memory after startup", memory(start.memory));
     }
     if let Some(held) = &outcome.memory {
-        line("memory after a first write", memory(held.first_write));
+        line("memory after the first write", memory(held.first_write));
         line(&format!("memory with {} entries", held.entries), memory(held.loaded));
     }
     if outcome.hours.is_empty() {
@@ -46,20 +46,20 @@ pub fn table(outcome: &Outcome) -> String {
     }
     let _ = writeln!(
         text,
-        "\n{REPLICAS} replicas of {MEMORY_MIB} MiB on x86-64, each invoked once a minute with a write. Counted \
+        "\n{REPLICAS} replicas of {MEMORY_MIB} MiB on x86-64, each invoked once a minute with a write. Measured \
          for {} s.",
         outcome.hours[0].window_s
     );
     let lines: [Line; 9] = [
-        ("lingers after the answer", |hour| hour.shown.to_owned()),
-        ("invocations counted", |hour| hour.counted.requests.to_string()),
-        ("event to answer, p50, ms", |hour| format!("{:.1}", hour.answer_p50_ms)),
-        ("event to answer, max, ms", |hour| format!("{:.1}", hour.answer_max_ms)),
-        ("billed for an invocation, ms", |hour| format!("{:.0}", hour.billed_ms_each)),
-        ("GB-s an hour", |hour| format!("{:.1}", hour.hour_gb_s)),
-        ("requests an hour", |hour| format!("{:.0}", hour.hour_requests)),
-        ("USD an hour", |hour| format!("{:.6}", hour.hour_usd)),
-        ("USD a month, nothing of it free", |hour| format!("{:.2}", hour.month_usd)),
+        ("linger after the response", |hour| hour.shown.to_owned()),
+        ("invocations", |hour| hour.counted.requests.to_string()),
+        ("response time, p50, ms", |hour| format!("{:.1}", hour.answer_p50_ms)),
+        ("response time, max, ms", |hour| format!("{:.1}", hour.answer_max_ms)),
+        ("billed per invocation, ms", |hour| format!("{:.0}", hour.billed_ms_each)),
+        ("GB-s per hour", |hour| format!("{:.1}", hour.hour_gb_s)),
+        ("requests per hour", |hour| format!("{:.0}", hour.hour_requests)),
+        ("USD per hour", |hour| format!("{:.6}", hour.hour_usd)),
+        ("USD per month, without the free tier", |hour| format!("{:.2}", hour.month_usd)),
     ];
     for (label, cell) in lines {
         let _ = write!(text, "{label:<LABEL_WIDTH$}");
@@ -73,5 +73,5 @@ pub fn table(outcome: &Outcome) -> String {
 
 fn memory(memory: Memory) -> String {
     let mib = |kib: u64| kib as f64 / 1_024.0;
-    format!("{:.1} MiB resident, {:.1} MiB at most", mib(memory.resident_kib), mib(memory.peak_kib))
+    format!("{:.1} MiB resident, {:.1} MiB peak", mib(memory.resident_kib), mib(memory.peak_kib))
 }

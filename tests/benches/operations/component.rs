@@ -1,4 +1,4 @@
-//! The component in wasmtime, called as hosts call it.
+//! Benchmarks the component under Wasmtime, called the way hosts call it.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -37,11 +37,11 @@ impl ThroughComponent {
         self.published.extend(effects.frames.iter().map(|frame| frame.id));
     }
 
-    /// Requests one after the other; they must succeed.
+    /// Times `requests` in sequence, then confirms their frames. Panics if a request fails.
     fn requests(&mut self, requests: &[Request]) -> Duration {
         let begun = Instant::now();
         for request in requests {
-            let response = self.instance.invoke(request).expect("the instance lives");
+            let response = self.instance.invoke(request).expect("the instance should not trap");
             assert!(matches!(response.status, 200 | 204), "{}", response.status);
             self.note(&response.effects);
             black_box(response);
@@ -50,14 +50,14 @@ impl ThroughComponent {
         self.clock.advance_ms(PAUSE_MS);
         let confirmed = |id| Receipt { id, verdict: Verdict::Confirmed };
         let receipts: Vec<Receipt> = std::mem::take(&mut self.published).into_iter().map(confirmed).collect();
-        let effects = self.instance.settle(&receipts).expect("the instance lives");
+        let effects = self.instance.settle(&receipts).expect("the instance should not trap");
         self.note(&effects);
         time
     }
 
     fn receive(&mut self, frame: &[u8]) -> Duration {
         let begun = Instant::now();
-        let effects = self.instance.receive(&[frame]).expect("the instance lives");
+        let effects = self.instance.receive(&[frame]).expect("the instance should not trap");
         let time = begun.elapsed();
         self.note(&effects);
         time
@@ -79,10 +79,13 @@ impl Subject for ThroughComponent {
             let part = Part { key: "any".to_owned(), chunk: piece.chunk.encode() };
             instance.load(&part).expect("a chunk of a store can be loaded");
         }
-        instance.wake(NOW.0 + 3_600_000).expect("the instance lives");
+        instance.wake(NOW.0 + 3_600_000).expect("the instance should not trap");
         let request = from_request(&requests::read_set());
-        let small = instance.invoke(&request).expect("the instance lives");
-        assert!(small.status == 200 && small.body.len() > 16_000, "the database is in the instance, {LARGE} and more");
+        let small = instance.invoke(&request).expect("the instance should not trap");
+        assert!(
+            small.status == 200 && small.body.len() > 16_000,
+            "the instance did not load the database of over {LARGE} entries"
+        );
         Self { instance, clock, additions, published: Vec::new() }
     }
 

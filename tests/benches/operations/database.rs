@@ -1,4 +1,5 @@
-//! The database that every subject holds: a large set, a small set and a counter, written by so many writers.
+//! Builds the database for all benchmark subjects: a large set, a small set and a counter, written
+//! by a configurable number of writers.
 
 use dayfly_core::cell::{Cell, DataType};
 use dayfly_core::chunk::{Chunk, ChunkEntries, ChunkEntry, ChunkPart};
@@ -11,36 +12,37 @@ use dayfly_core::time::Timestamp;
 use dayfly_core::types;
 use dayfly_core::types::operation::Operation;
 
-/// The elements of the large set, and of the small one.
+/// Number of elements in the large set.
 pub const LARGE: u64 = 10_240;
 pub const SMALL: u64 = 1_000;
-/// The names of the keys.
+/// The key of the large set.
 pub const LARGE_KEY: &str = "large";
 pub const SMALL_KEY: &str = "small";
 pub const COUNTER_KEY: &str = "counter";
 
-/// The time at which every subject begins, and the chance that each draws: always the same, so that the subject's own
-/// writer is the database's first.
+/// The start time of every subject. The time and the random value are fixed, so that each subject
+/// derives the same writer id, that of the database's first writer.
 pub const NOW: Timestamp = Timestamp(1_750_000_000_000);
 pub const CHANCE: u64 = 0x1234_5678_9abc_def0;
 
-/// The writer that the subject itself is.
+/// Returns the writer id that the subject uses for local writes.
 pub fn own_writer() -> WriterId {
     WriterId::fresh(NOW, &mut || CHANCE)
 }
 
-/// The database's writers, the subject's own first.
+/// Returns `count` writer ids, starting with the subject's.
 pub fn writers(count: u64) -> Vec<WriterId> {
     let other = |number: u64| WriterId(own_writer().0 ^ u128::from(mix(number)));
     std::iter::once(own_writer()).chain((1..count).map(other)).collect()
 }
 
-/// An element of 16 characters, as JSON. Elements come in no order.
+/// Returns a 16-character set element as JSON. Numbers are hashed, so elements are not in sorted
+/// order.
 pub fn element(number: u64) -> String {
     format!("\"{:016x}\"", mix(number))
 }
 
-/// The database.
+/// Builds the database, distributing the writes evenly over `writer_count` writers.
 pub fn database(writer_count: u64) -> Store {
     let writers = writers(writer_count);
     let mut store = Store::new();
@@ -55,15 +57,16 @@ pub fn database(writer_count: u64) -> Store {
     store
 }
 
-/// What others add: chunks of 1,000 elements of the large set, by all other writers (by one, if there is no other), and
-/// chunks that say that those are no more.
+/// Generates remote deltas that add 1,000 elements to the large set, and deltas that remove them
+/// again. The elements come from all other writers, or from one extra writer if there are no
+/// others.
 pub struct Additions {
     writers: Vec<(WriterId, u64)>,
-    /// How many elements were added in all.
+    /// Total number of elements generated so far.
     added: u64,
 }
 
-/// The entries of such a chunk.
+/// Number of entries in each generated delta.
 pub const ADDITIONS: u64 = 1_000;
 
 impl Additions {
@@ -76,7 +79,7 @@ impl Additions {
         Self { writers, added: 0 }
     }
 
-    /// The next elements, the chunk that adds them, and the one that takes them away.
+    /// Returns the next elements, a chunk that adds them, and a chunk that removes them.
     pub fn next(&mut self) -> (Vec<String>, Chunk, Chunk) {
         let elements: Vec<String> = (0..ADDITIONS).map(|at| element(1_000_000_000 + self.added + at)).collect();
         self.added += ADDITIONS;

@@ -1,8 +1,9 @@
-//! What operations cost: natively at the level of the store and at that of the replica, through the component in
-//! wasmtime, and in the crate `crdts` where it has the same operation.
+//! Benchmarks basic operations in the native store, the native replica, the component under
+//! Wasmtime, and the `crdts` crate.
 //!
-//! `cargo xtask bench [FILTER]` runs them. A name is *operation/subject/writers*. The database is of the same size however
-//! many writers wrote it, so that what the number of writers costs can be told from what the number of entries costs.
+//! Run it with `cargo xtask bench [FILTER]`. Benchmarks are named *operation/subject/writers*. The
+//! database has the same size for any number of writers, which separates the cost of writers from
+//! the cost of entries.
 
 mod component;
 mod database;
@@ -21,20 +22,20 @@ use crate::native::NativeReplica;
 use crate::rival::Crdts;
 use crate::store::NativeStore;
 
-/// By how many writers the database was written.
+/// The numbers of distinct writers in the database to benchmark with.
 const WRITERS: [u64; 3] = [1, 100, 1_024];
-/// How many operations are timed in one go; before and after it, what is not to be timed.
+/// Operations per timed batch. Setup and cleanup happen between batches and are not timed.
 const STRETCH: u64 = 1_000;
 
-/// Something that has the operations, with a database in it. Each method gives the time that the operations alone took,
-/// and leaves the state as large as it was.
+/// An implementation under test, loaded with the benchmark database. Each method returns the time
+/// of the operations alone, and restores the state to its previous size.
 trait Subject: Sized {
     const NAME: &'static str;
     fn new(writers: u64) -> Self;
-    /// Adds these elements to the large set, one a write.
+    /// Adds `elements` to the large set, one per write.
     fn add(&mut self, elements: &[String]) -> Duration;
     fn increment(&mut self, times: u64) -> Duration;
-    /// Takes in 1,000 elements that other replicas added to the large set.
+    /// Merges 1,000 elements that other replicas added to the large set.
     fn merge(&mut self) -> Duration;
     /// Reads the counter.
     fn read_counter(&mut self, times: u64) -> Duration;
@@ -57,7 +58,7 @@ fn main() {
 
 fn bench<S: Subject>(criterion: &mut Criterion) {
     for writers in WRITERS {
-        // Made when a benchmark of it runs, since a filter may name none.
+        // Create the subject lazily, since the filter may exclude all of its benchmarks.
         let mut subject = None;
         let mut run = |name: &str, operation: fn(&mut S, u64, u64) -> Duration, stretch: u64| {
             criterion.bench_function(&format!("{name}/{}/{writers}", S::NAME), |bencher| {

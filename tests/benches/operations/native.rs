@@ -1,4 +1,4 @@
-//! The replica as the component wraps it, compiled natively: requests in, answers and frames out.
+//! Benchmarks the core's `Replica` compiled natively, including request parsing and frame encoding.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -30,7 +30,7 @@ impl NativeReplica {
         self.published.extend(effects.frames.iter().map(|frame| frame.id));
     }
 
-    /// Requests one after the other; writes must succeed.
+    /// Times `requests` in sequence, then confirms their frames. Panics if a request fails.
     fn requests(&mut self, requests: &[Request]) -> Duration {
         let begun = Instant::now();
         for request in requests {

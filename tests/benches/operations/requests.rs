@@ -1,4 +1,4 @@
-//! The operations as requests and frames, for the subjects that take those.
+//! Builds the HTTP requests and frames for the replica and component benchmarks.
 
 use dayfly_core::chunk::Chunk;
 use dayfly_core::digest::Digest;
@@ -11,10 +11,10 @@ use dayfly_core::time::Timestamp;
 
 use crate::database::{COUNTER_KEY, LARGE_KEY, NOW, SMALL_KEY};
 
-/// The cluster.
+/// The cluster name.
 pub const CLUSTER: &str = "bench";
-/// How far the clock goes on between two stretches of operations: longer than a burst, so that each stretch pays for the
-/// frame of the one before.
+/// Clock advance between timed batches. It exceeds the write-batching delay, so that each batch
+/// includes the cost of encoding the previous batch's frame.
 pub const PAUSE_MS: u64 = 10;
 
 fn post(type_name: &str, key: &str, body: String) -> Request {
@@ -27,17 +27,17 @@ fn post(type_name: &str, key: &str, body: String) -> Request {
     }
 }
 
-/// Adds an element to the large set.
+/// Returns a request that adds `element` to the large set.
 pub fn add(element: &str) -> Request {
     post("orset", LARGE_KEY, format!(r#"{{"add":[{element}]}}"#))
 }
 
-/// Takes elements out of the large set.
+/// Returns a request that removes `elements` from the large set.
 pub fn remove(elements: &[String]) -> Request {
     post("orset", LARGE_KEY, format!(r#"{{"remove":[{}]}}"#, elements.join(",")))
 }
 
-/// Increments the counter.
+/// Returns a request that increments the counter.
 pub fn increment() -> Request {
     post("gcounter", COUNTER_KEY, r#"{"increment":1}"#.to_owned())
 }
@@ -46,17 +46,17 @@ fn get(type_name: &str, key: &str) -> Request {
     Request { method: "GET".to_owned(), path: format!("/v1/data/{type_name}/{key}"), ..Request::default() }
 }
 
-/// Reads the counter.
+/// Returns a request that reads the counter.
 pub fn read_counter() -> Request {
     get("gcounter", COUNTER_KEY)
 }
 
-/// Reads the small set.
+/// Returns a request that reads the small set.
 pub fn read_set() -> Request {
     get("orset", SMALL_KEY)
 }
 
-/// A frame of writes from another replica.
+/// Encodes `chunk` as a delta frame from another replica.
 pub fn frame(chunk: Chunk) -> Vec<u8> {
     let sender = Record {
         name: "another".to_owned(),

@@ -1,5 +1,7 @@
-//! The crate `crdts`: its add-wins set without tombstones, and its counter. A set is a value of its own there, so the
-//! database is three values. It reads to a `HashSet`, not to JSON.
+//! Benchmarks the `crdts` crate's tombstone-free add-wins set and its counter, as a baseline.
+//!
+//! That crate has no keys, so the database is three separate values. Reading a set produces a
+//! `HashSet` instead of JSON.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -67,7 +69,7 @@ impl Subject for Crdts {
     fn merge(&mut self) -> Duration {
         let elements: Vec<String> = (0..1_000).map(|at| element(1_000_000_000 + self.merged + at)).collect();
         self.merged += 1_000;
-        // What other writers made, that this set knows nothing of.
+        // Build a delta from writers that the set has not seen before.
         let mut delta = Orswot::new();
         for (at, element) in elements.iter().enumerate() {
             let number = self.merged + at as u64 % self.writers;

@@ -1,4 +1,4 @@
-//! The store alone: no request, no frame.
+//! Benchmarks the store directly, without request parsing or frame encoding.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! A request that finds no instance: one is made, connects, loads what is stored, and answers.
+//! Measures cold requests, for which a new instance must start, connect and load the checkpoint.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -10,25 +10,25 @@ use serde_json::{Value, json};
 
 use crate::{Times, alone, timed};
 
-/// How much is stored.
+/// A benchmark case: its name and the amount of stored data.
 pub struct Size {
     pub name: &'static str,
     bytes: u64,
 }
 
-/// What is measured.
+/// The checkpoint sizes to measure.
 pub const SIZES: [Size; 3] = [
     Size { name: "spin/cold/empty", bytes: 0 },
     Size { name: "spin/cold/1MB", bytes: 1_000_000 },
     Size { name: "spin/cold/10MB", bytes: 10_000_000 },
 ];
 
-/// Elements of a write.
+/// Set elements per write.
 const BATCH: usize = 500;
-/// About how long one is.
+/// Length of each set element in bytes.
 const ELEMENT_BYTES: usize = 60;
 
-/// What was measured.
+/// Cold request times for one checkpoint size.
 #[derive(Serialize)]
 pub struct Cold {
     name: &'static str,
@@ -37,7 +37,7 @@ pub struct Cold {
     pub request: Times,
 }
 
-/// Stores so much, and asks so many new instances.
+/// Stores at least `size` of data, then times `times` requests that each start a new instance.
 pub fn measure(size: &Size, times: usize) -> Result<Cold> {
     let (application, _state) = alone("cold", &[])?;
     let mut elements = 0;
@@ -48,7 +48,7 @@ pub fn measure(size: &Size, times: usize) -> Result<Cold> {
         ensure!(answer.status == 200, "{answer:?}");
         elements += BATCH;
     }
-    // Ends in good order, and bundles.
+    // Let the instance shut down gracefully, which compacts the stored data.
     await_end(&application)?;
     let mut requests = Vec::new();
     for _ in 0..times {
@@ -56,7 +56,8 @@ pub fn measure(size: &Size, times: usize) -> Result<Cold> {
         ensure!(status.complete && status.entries == elements as u64, "{status:?}");
         requests.push(time);
         application.evict()?;
-        // Until the broker has noticed: else the next instance would wait for this one to hand it the database.
+        // Let the broker notice the eviction, or the next instance would wait to bootstrap from the
+        // dead one.
         sleep(Duration::from_millis(300));
     }
     Ok(Cold {
@@ -67,7 +68,7 @@ pub fn measure(size: &Size, times: usize) -> Result<Cold> {
     })
 }
 
-/// Waits until no instance is left.
+/// Waits until all instances have exited.
 fn await_end(application: &Application) -> Result<()> {
     while application.stats()?["instances"] != 0 {
         sleep(Duration::from_millis(50));

@@ -1,8 +1,8 @@
-//! The packaged application for Spin: how long a request takes that has to wait for a new instance, how long one takes that
-//! need not, and what a write costs.
+//! Measures the packaged Spin application: cold and warm response times, and storage per write.
 //!
-//! `cargo xtask bench spin [--quick] [--json]` runs it under `spin-emulator`, with a RabbitMQ of its own. Times are not
-//! asserted; that every request is answered as it should be is.
+//! `cargo xtask bench spin [--quick] [--json]` starts a RabbitMQ and runs the application under
+//! `spin-emulator`. The benchmark asserts that every request succeeds, but asserts nothing about
+//! timings.
 
 mod cold;
 mod warm;
@@ -19,17 +19,17 @@ use serde::Serialize;
 use crate::cold::{Cold, SIZES};
 use crate::warm::{CONFIRMS, Warm};
 
-/// All that was measured.
+/// The results of a run, as printed by `--json`.
 #[derive(Serialize)]
 struct Outcome {
     cores: usize,
-    /// How many processes waited for a core in the last minute, before and after.
+    /// The one-minute load average before and after the run.
     load_average: [Option<f64>; 2],
     cold: Vec<Cold>,
     warm: Vec<Warm>,
 }
 
-/// How long something took, several times, in milliseconds.
+/// Percentiles of response times, in milliseconds.
 #[derive(Serialize)]
 struct Times {
     p50_ms: f64,
@@ -38,7 +38,7 @@ struct Times {
 }
 
 impl Times {
-    /// Of these; there is at least one.
+    /// Computes the percentiles of `times`, which must not be empty.
     fn of(mut times: Vec<Duration>) -> Self {
         times.sort_unstable();
         let ms = |index: usize| times[index].as_secs_f64() * 1e3;
@@ -52,14 +52,14 @@ impl std::fmt::Display for Times {
     }
 }
 
-/// Does something and tells how long it took.
+/// Calls `run`, and returns the elapsed time along with its result.
 fn timed<T>(run: impl FnOnce() -> Result<T>) -> Result<(Duration, T)> {
     let begun = Instant::now();
     let done = run()?;
     Ok((begun.elapsed(), done))
 }
 
-/// An application alone in its cluster, with its store.
+/// Starts an application in a new cluster, and returns it along with its state directory.
 fn alone(what: &str, variables: &[(&str, &str)]) -> Result<(Application, StateFolder)> {
     let state = StateFolder::new()?;
     Ok((Application::start(Platform::Ours, &fresh_cluster(what), &state, variables)?, state))
@@ -77,7 +77,7 @@ fn main() -> Result<()> {
         eprintln!("{}", confirm.name);
         warm.push(warm::measure(confirm, if arguments.quick { 100 } else { 2_000 })?);
     }
-    ensure!(!cold.is_empty() || !warm.is_empty(), "no measurement has such a name");
+    ensure!(!cold.is_empty() || !warm.is_empty(), "no benchmark matches the filter");
     let cores = std::thread::available_parallelism()?.get();
     let outcome = Outcome { cores, load_average: [before, load_average()], cold, warm };
     if arguments.json {
@@ -94,7 +94,7 @@ fn print(outcome: &Outcome) {
     println!("\nThe packaged application on {} cores. Load average: {before} before, {after} after.\n", outcome.cores);
     println!("{:<44} {:>9} {:>9} {:>9}", "milliseconds", "p50", "p99", "max");
     for cold in &outcome.cold {
-        let label = format!("request to a new instance, {} stored in {}", megabytes(cold.stored_bytes), cold.values);
+        let label = format!("cold request, {} stored in {} values", megabytes(cold.stored_bytes), cold.values);
         println!("{label:<44} {}", cold.request);
     }
     for warm in &outcome.warm {
@@ -103,7 +103,7 @@ fn print(outcome: &Outcome) {
     }
     for warm in &outcome.warm {
         println!(
-            "confirm = {}: a write stores {:.0} bytes in {:.2} values, with what is bundled meanwhile",
+            "confirm = {}: a write stores {:.0} bytes in {:.2} values, including compaction",
             warm.confirm, warm.stored_bytes_each, warm.sets_each
         );
     }

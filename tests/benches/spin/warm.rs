@@ -1,4 +1,4 @@
-//! Requests that find an instance, one after the other.
+//! Measures sequential requests to an instance that is already running.
 
 use anyhow::{Context, Result, ensure};
 use serde::Serialize;
@@ -6,33 +6,33 @@ use serde_json::json;
 
 use crate::{Times, alone, timed};
 
-/// When writes are answered.
+/// A benchmark case: its name and the value of the `confirm` variable.
 pub struct Confirm {
     pub name: &'static str,
     value: &'static str,
 }
 
-/// What is measured.
+/// The confirmation modes to measure.
 pub const CONFIRMS: [Confirm; 3] = [
     Confirm { name: "spin/warm/both", value: "both" },
     Confirm { name: "spin/warm/store", value: "store" },
     Confirm { name: "spin/warm/broker", value: "broker" },
 ];
 
-/// What was measured.
+/// Warm request times and storage use for one confirmation mode.
 #[derive(Serialize)]
 pub struct Warm {
     pub confirm: &'static str,
     pub read: Times,
     pub write: Times,
-    /// How many bytes went to the key-value store, and by how many values, a write.
+    /// Average number of bytes written to the key-value store per write.
     pub stored_bytes_each: f64,
     pub sets_each: f64,
 }
 
-/// Writes and reads so many times.
+/// Times `times` writes, then `times` reads.
 pub fn measure(confirm: &Confirm, times: usize) -> Result<Warm> {
-    // Requests beyond Spin's limit of an instance go to the next one, as they do in life.
+    // As in production, Spin starts a new instance once an instance reaches its request limit.
     let (application, _state) = alone("warm", &[("confirm", confirm.value)])?;
     ensure!(application.status()?.complete);
     let (mut reads, mut writes) = (Vec::new(), Vec::new());

@@ -1,4 +1,5 @@
-//! What one change costs with a view over all keys, in the component, at several sizes of the store.
+//! Measures the cost of one write in the component while a view covers all keys, at several store
+//! sizes.
 
 use std::time::Instant;
 
@@ -46,7 +47,7 @@ fn main() -> Result<()> {
             );
             if !arguments.json {
                 println!(
-                    "views/{view}/{keys}: a change {change_us:.1} µs, the fill {fill_ms:.0} ms, {} bytes",
+                    "views/{view}/{keys}: increment {change_us:.1} µs, backfill {fill_ms:.0} ms, estimated memory {} bytes",
                     status["bytes"]
                 );
             }
@@ -71,7 +72,7 @@ fn with_keys(runtime: &Runtime, keys: u64) -> Result<Instance> {
     Ok(instance)
 }
 
-/// The median over rounds, for an increment of a random key. The view follows it within the same call.
+/// Returns the median time in microseconds to increment a random key, including the view update.
 fn change_us(instance: &mut Instance, keys: u64) -> Result<f64> {
     let (mut chance, increment, mut rounds) = (Chance::new(1), json!({"increment": 1}), Vec::new());
     for _ in 0..ROUNDS {

@@ -1,5 +1,7 @@
-//! How soon clients that follow a value hear of a change, and what they cost the server: `cargo xtask bench watches [--quick] [--json]`.
-//! Clients and server share one machine.
+//! Measures the notification latency and server memory of subscriptions.
+//!
+//! Run it with `cargo xtask bench watches [--quick] [--json]`. The clients and the server share one
+//! machine.
 
 use std::time::{Duration, Instant};
 
@@ -15,28 +17,28 @@ use tokio::task::JoinSet;
 
 const KEY: &str = "/v1/data/gcounter/watched";
 
-/// What was measured.
+/// The results of a run, as printed by `--json`.
 #[derive(Serialize)]
 struct Outcome {
-    /// From a write at one replica to the event at another, and to a read there that shows it.
+    /// Median time in milliseconds from a write at one replica to the event at another.
     event_ms: f64,
     read_ms: f64,
-    /// Clients that follow one value.
+    /// Number of clients subscribed to one key.
     watchers: usize,
-    /// What each costs beyond an idle connection.
+    /// Server memory per subscriber, in addition to that of an idle connection.
     bytes_a_watcher: i64,
-    /// From a write to the last of their events.
+    /// Time in milliseconds from a write until the last subscriber receives its event.
     all_told_ms: f64,
 }
 
-/// A connection that is kept.
+/// A minimal HTTP client with one persistent connection.
 struct Client(BufReader<TcpStream>);
 
 impl Client {
     async fn open(address: &str) -> Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        // Ten thousand of these are in this process as well.
+        // Use a small buffer, since this process holds 10,000 clients.
         Ok(Self(BufReader::with_capacity(512, stream)))
     }
 
@@ -47,7 +49,7 @@ impl Client {
         Ok(self.0.get_mut().write_all(request.as_bytes()).await?)
     }
 
-    /// Reads an answer that has a length.
+    /// Reads a response that has a `content-length`, and returns its body.
     async fn answer(&mut self) -> Result<String> {
         let (mut line, mut length) = (String::new(), 0);
         while line != "\r\n" {
@@ -66,7 +68,7 @@ impl Client {
         self.ask("GET", path, "accept: text/event-stream\r\n", "").await
     }
 
-    /// Reads events until one has this value.
+    /// Reads events until one contains `value`.
     async fn until(&mut self, value: u64) -> Result<()> {
         let (wanted, mut line) = (format!("\"value\":{value}}}"), String::new());
         while !line.contains(&wanted) {
@@ -86,7 +88,8 @@ fn ms(since: Instant) -> f64 {
     since.elapsed().as_secs_f64() * 1e3
 }
 
-/// Times from a write at one replica to another, by events and by reads in turn.
+/// Returns the median time for a write at one replica to appear at another: as an event, and by
+/// polling.
 async fn latency(address: &str, rounds: u64) -> Result<(f64, f64)> {
     let (mut writer, mut reader, mut watcher) =
         (Client::open(address).await?, Client::open(address).await?, Client::open(address).await?);
@@ -161,19 +164,17 @@ fn main() -> Result<()> {
     let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let outcome =
         tokio.block_on(async { tokio::time::timeout(Duration::from_secs(300), measure(watchers, rounds)).await })?;
-    let outcome = outcome.context("it was measured")?;
+    let outcome = outcome.context("the benchmark failed")?;
     if arguments.json {
         println!("{}", serde_json::to_string_pretty(&outcome)?);
         return Ok(());
     }
     let Outcome { event_ms, read_ms, watchers, bytes_a_watcher, all_told_ms } = outcome;
-    println!("| | seen | beside |\n|---|---|---|");
+    println!("| measurement | result | for comparison |\n|---|---|---|");
     println!(
-        "| from a write at one replica to the event at another | {event_ms:.2} ms | {read_ms:.2} ms to a read there |"
+        "| time from a write at one replica to the event at another | {event_ms:.2} ms | {read_ms:.2} ms to a read at that replica |"
     );
-    println!(
-        "| memory of each of {watchers} clients that follow a value | {bytes_a_watcher} bytes | an idle connection |"
-    );
-    println!("| until all of them are told of a change | {all_told_ms:.0} ms | |");
+    println!("| memory per subscriber, with {watchers} subscribers | {bytes_a_watcher} bytes | an idle connection |");
+    println!("| time to notify all {watchers} subscribers of a change | {all_told_ms:.0} ms | |");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! An S3-compatible server on loopback, with one bucket and made-up keys.
+//! Runs Garage, an S3-compatible server, on loopback with one bucket and dummy credentials.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ const KEY: &str = "GK0123456789abcdef01234567";
 pub const SECRET: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 const REGION: &str = "eu-north-1";
 
-/// Dropping it ends the server and removes its data.
+/// A running Garage server. Dropping it kills the server and removes its data.
 pub struct Garage {
     server: Child,
     folder: PathBuf,
@@ -22,7 +22,7 @@ pub struct Garage {
 }
 
 impl Garage {
-    /// Starts one with the bucket `state`.
+    /// Starts a server and creates the bucket `state`.
     pub fn start() -> Result<Self> {
         let (port, rpc_port) = (free_port()?, free_port()?);
         let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("garage-{}-{port}", std::process::id()));
@@ -35,7 +35,7 @@ impl Garage {
         fs::write(folder.join("garage.toml"), config)?;
         let server = command(&folder, "server")?.stderr(File::create(folder.join("log"))?).spawn()?;
         let garage = Self { server, folder, endpoint: format!("http://127.0.0.1:{port}") };
-        await_that("Garage answers", || Ok(garage.control("status").is_ok()))?;
+        await_that("Garage responds", || Ok(garage.control("status").is_ok()))?;
         let node = garage.control("node id --quiet")?;
         garage.control(&format!("layout assign --zone here --capacity 1G {}", &node[..16]))?;
         garage.control("layout apply --version 1")?;
@@ -45,12 +45,12 @@ impl Garage {
         Ok(garage)
     }
 
-    /// Its host and port.
+    /// Returns the server's host and port.
     pub fn address(&self) -> &str {
         self.endpoint.trim_start_matches("http://")
     }
 
-    /// The environment of its clients.
+    /// Returns the environment variables that point an S3 client at this server.
     pub fn variables(&self) -> [(&str, &str); 5] {
         [
             ("AWS_ENDPOINT_URL_S3", &self.endpoint),
@@ -61,27 +61,30 @@ impl Garage {
         ]
     }
 
-    /// A file of shared credentials that has its keys as the profile `dayfly`.
+    /// Writes a shared credentials file with the profile `dayfly`, and returns its path.
     pub fn profile(&self) -> Result<PathBuf> {
         let file = self.folder.join("credentials");
         fs::write(&file, format!("[dayfly]\naws_access_key_id = {KEY}\naws_secret_access_key = {SECRET}\n"))?;
         Ok(file)
     }
 
-    /// Changes what the key may do, as by `deny --read`.
+    /// Changes the access key's permissions on the bucket, for example with `deny --read`.
     pub fn permit(&self, change: &str) -> Result<()> {
         self.control(&format!("bucket {change} state --key {KEY}")).map(drop)
     }
 
-    /// How many bytes the bucket holds.
+    /// Returns the total size of the objects in the bucket.
     pub fn bytes(&self) -> Result<u64> {
         let info: Value = serde_json::from_str(&self.control(r#"json-api GetBucketInfo {"globalAlias":"state"}"#)?)?;
         info["bytes"].as_u64().with_context(|| format!("no size in {info}"))
     }
 
-    /// Sends it `-STOP`, `-CONT` or `-KILL`.
+    /// Sends a signal (`-STOP`, `-CONT` or `-KILL`) to the server process.
     pub fn signal(&self, signal: &str) -> Result<()> {
-        ensure!(Command::new("kill").args([signal, &self.server.id().to_string()]).status()?.success(), "it is gone");
+        ensure!(
+            Command::new("kill").args([signal, &self.server.id().to_string()]).status()?.success(),
+            "Garage has exited"
+        );
         Ok(())
     }
 
@@ -101,7 +104,7 @@ fn command(folder: &Path, words: &str) -> Result<Command> {
 
 impl Drop for Garage {
     fn drop(&mut self) {
-        // A test may have killed it.
+        // Ignore errors, since a test may have killed the server already.
         let _ = self.server.kill();
         let _ = self.server.wait();
         let _ = fs::remove_dir_all(&self.folder);

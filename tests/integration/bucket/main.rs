@@ -1,4 +1,5 @@
-//! What docs/guides/object-store.md promises, on the real programs, a real RabbitMQ and a real S3-compatible server.
+//! Tests the guarantees of `docs/guides/object-store.md` with the real binaries, RabbitMQ and an
+//! S3-compatible server.
 
 mod garage;
 mod proxy;
@@ -21,7 +22,7 @@ use self::garage::Garage;
 
 const DATA: &str = "s3://state/some/prefix";
 const VISITS: &str = "/v1/data/gcounter/visits";
-/// Nothing is stored but for the sake of an answer.
+/// Flags that disable periodic saves, so that data is saved only to acknowledge a write.
 const ONLY_CONFIRMED: [&str; 4] = ["--confirm", "stored", "--save-seconds", "0"];
 
 #[test]
@@ -34,10 +35,10 @@ fn nodes_that_are_killed_together_lose_no_write_confirmed_as_stored() -> Result<
     nodes.iter().try_for_each(Node::await_ready)?;
     thread::scope(|scope| {
         let clients: Vec<_> = nodes.iter().cycle().take(6).map(|node| scope.spawn(|| count(node.url(), 40))).collect();
-        clients.into_iter().try_for_each(|client| client.join().expect("it does not panic"))
+        clients.into_iter().try_for_each(|client| client.join().expect("a client thread panicked"))
     })?;
     drop(nodes);
-    // Without the broker, so that it can only come from the bucket.
+    // Restart without RabbitMQ, so that the data can only come from the bucket.
     expect_visits(&up(garage, &["--cluster", &cluster])?, 240)
 }
 
@@ -59,7 +60,7 @@ fn a_local_cluster_that_is_killed_loses_no_write_confirmed_as_stored() -> Result
 fn functions_that_are_killed_lose_no_write_confirmed_as_stored() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");
-    // It lingers, so the kill comes before the save of a freeze.
+    // Linger for 30 s, so that the function is killed before it saves for a freeze.
     let settings = [("DAYFLY_CONFIRM", "stored"), ("DAYFLY_LINGER", "30"), ("DAYFLY_FILL_SECONDS", "0")];
     for visits in 1..=3 {
         let function = function(garage, &cluster, &settings)?;
@@ -127,12 +128,12 @@ fn a_store_that_hangs_hides_unstored_writes_and_catches_up() -> Result<()> {
         await_that("the write is applied", || Ok(root(&cluster)? != stored_root))?;
         ensure!(!writer.is_finished(), "the status waited for the store");
         expect(&Client::new(cluster.url())?.get(VISITS)?, 503, "writes that could not be saved")?;
-        [newcomer, writer].into_iter().try_for_each(|it| it.join().expect("it does not panic"))
+        [newcomer, writer].into_iter().try_for_each(|it| it.join().expect("a client thread panicked"))
     })?;
-    ensure!(began.elapsed() < Duration::from_secs(30), "they waited for {:?}", began.elapsed());
-    await_that("it is not ready", || Ok(expect(&client.get("/readyz")?, 503, "not_stored").is_ok()))?;
+    ensure!(began.elapsed() < Duration::from_secs(30), "the requests waited for {:?}", began.elapsed());
+    await_that("the replica is not ready", || Ok(expect(&client.get("/readyz")?, 503, "not_stored").is_ok()))?;
     garage.signal("-CONT")?;
-    await_that("it stores again", || Ok(client.get("/readyz")?.status == 200))?;
+    await_that("the replica saves again", || Ok(client.get("/readyz")?.status == 200))?;
     drop(cluster);
     expect_visits(&up(garage, &[])?, 2)
 }
@@ -196,7 +197,8 @@ fn a_bucket_that_cannot_be_used_is_named_with_the_reason() -> Result<()> {
     }
     refuses(program(garage)?.env_remove("DAYFLY_DATA").env("DAYFLY_CONFIRM", "stored"), 2, "only with --data")?;
     garage.permit("deny --write")?;
-    // It lists before it writes, so the keys of the profile were taken.
+    // The host lists before it writes, so a write error shows that the profile's credentials were
+    // used.
     let mut by_profile = program(garage)?;
     by_profile.env_remove("AWS_ACCESS_KEY_ID").env("AWS_SHARED_CREDENTIALS_FILE", profile).env("AWS_PROFILE", "dayfly");
     refuses(&mut by_profile, 1, "cannot be written: AccessDenied")?;
@@ -210,7 +212,7 @@ fn program(garage: &Garage) -> Result<Command> {
     Ok(command)
 }
 
-/// A local cluster. Dropping it is a SIGKILL.
+/// Starts `dayfly up` on the bucket. Dropping the process sends it SIGKILL.
 fn up(garage: &Garage, arguments: &[&str]) -> Result<Process> {
     Process::listening_apart(program(garage)?, &[&["up", "--json", "--listen", "127.0.0.1:0"], arguments].concat())
 }
@@ -219,7 +221,7 @@ fn function(garage: &Garage, cluster: &str, settings: &[(&str, &str)]) -> Result
     Function::start(cluster, &[&garage.variables()[..], &[("DAYFLY_DATA", DATA)], settings].concat())
 }
 
-/// `dayfly up` ends by itself, with this exit code and reason.
+/// Checks that `dayfly up` exits with `code` and prints `reason`, without leaking the secret key.
 fn refuses(program: &mut Command, code: i32, reason: &str) -> Result<()> {
     let mut child = program.args(["up", "--listen", "127.0.0.1:0"]).stderr(Stdio::piped()).spawn()?;
     let ended = await_that(reason, || Ok(child.try_wait()?.is_some()));
@@ -243,7 +245,7 @@ fn count(url: &str, times: u64) -> Result<()> {
     (0..times).try_for_each(|_| expect(&increment(url)?, 200, ""))
 }
 
-/// The state digest of a cluster of one replica.
+/// Returns the state digest of a single-replica cluster.
 fn root(cluster: &Process) -> Result<Value> {
     Ok(Client::new(cluster.url())?.get("/v1/status")?.json()?["root"].take())
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-/// What happens to one request.
+/// A fault to inject into one request.
 #[derive(Clone, Copy, Debug)]
 pub enum Fault {
     /// The proxy responds with this HTTP status and S3 error code.
@@ -20,16 +20,16 @@ pub enum Fault {
     LostResponse,
     /// The response ends in the middle of its body.
     Truncated,
-    /// There is no response until the client gives up.
+    /// The proxy never responds, so the client times out.
     Hang,
-    /// The store gets the request this much later.
+    /// The proxy delays the request by this duration before forwarding it.
     Delay(Duration),
 }
 
-/// Faults for the next requests, each with the prefix of the requests that it applies to.
+/// Queued faults, each paired with the request-line prefix that it applies to.
 type Script = Arc<Mutex<VecDeque<(&'static str, Fault)>>>;
 
-/// A running proxy. Its threads end with the test program.
+/// A running proxy. Its threads run until the test binary exits.
 pub struct Proxy {
     /// The URL for `AWS_ENDPOINT_URL_S3`.
     pub endpoint: String,
@@ -37,7 +37,7 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Starts a proxy that forwards to this host and port.
+    /// Starts a proxy that forwards to `store`, given as `host:port`.
     pub fn start(store: &str) -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let proxy = Self { endpoint: format!("http://{}", listener.local_addr()?), script: Script::default() };
@@ -51,12 +51,13 @@ impl Proxy {
         Ok(proxy)
     }
 
-    /// Fails the next requests with this method, one per fault. An empty method matches all.
+    /// Queues `faults` for the next requests that start with `method`, one fault per request. An
+    /// empty `method` matches every request.
     pub fn inject(&self, method: &'static str, faults: impl IntoIterator<Item = Fault>) {
         self.script.lock().expect("no thread panicked").extend(faults.into_iter().map(|fault| (method, fault)));
     }
 
-    /// Removes the faults that no request has met yet, and returns their number.
+    /// Removes the faults that have not been injected yet, and returns their number.
     pub fn clear(&self) -> usize {
         self.script.lock().expect("no thread panicked").drain(..).count()
     }

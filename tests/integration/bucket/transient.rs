@@ -1,5 +1,5 @@
-//! Transient failures of the store are retried on every path. Faults are counted, not timed: each
-//! test checks that all of them were met and that nothing was lost.
+//! Tests that transient object-store failures are retried on every code path. Each test queues a
+//! fixed number of faults, then checks that all were injected and that no data was lost.
 
 use std::iter::repeat_n;
 use std::process::Command;
@@ -18,7 +18,7 @@ use crate::{ONLY_CONFIRMED, VISITS, count, expect, expect_visits, function, incr
 
 const SLOW_DOWN: Fault = Fault::Status(503, "SlowDown");
 
-/// One of each kind that fails at once. Retrying all of them takes 2 to 4 seconds.
+/// Faults of every kind that fails immediately. Retrying all of them takes 2 to 4 seconds.
 const FAULTS: [Fault; 10] = [
     SLOW_DOWN,
     Fault::Status(500, "InternalError"),
@@ -32,7 +32,7 @@ const FAULTS: [Fault; 10] = [
     SLOW_DOWN,
 ];
 
-/// Garage behind a proxy.
+/// A Garage server behind a fault-injecting proxy.
 struct FlakyStore {
     garage: Garage,
     proxy: Proxy,
@@ -61,7 +61,8 @@ impl FlakyStore {
         Ok(())
     }
 
-    /// Checks what a new cluster loads from the store, without the proxy.
+    /// Checks that all faults were injected, and that a new cluster loads `visits` directly from
+    /// the store.
     fn expect_stored(&self, cluster: &str, visits: u64) -> Result<()> {
         self.expect_all_faults_met()?;
         expect_visits(&up(&self.garage, &["--cluster", cluster])?, visits)
@@ -73,7 +74,7 @@ impl FlakyStore {
 fn a_start_retries() -> Result<()> {
     let store = FlakyStore::start()?;
     count(store.up(&ONLY_CONFIRMED)?.url(), 3)?;
-    // The first listing, the probe's deletion and the listing of the load that follows it.
+    // Fail the first listing, the deletion of the write-probe object, and the listing for the load.
     store.proxy.inject("GET", FAULTS.into_iter().chain([Fault::Hang]));
     store.proxy.inject("DELETE", repeat_n(SLOW_DOWN, 5));
     store.proxy.inject("GET", FAULTS);
@@ -111,8 +112,8 @@ fn a_periodic_save_retries_while_the_replica_stays_ready() -> Result<()> {
     let store = FlakyStore::start()?;
     let cluster = store.up(&["--save-seconds", "0.1"])?;
     let mut client = Client::new(cluster.url())?;
-    await_that("it is ready", || Ok(client.get("/readyz")?.status == 200))?;
-    // Without a lost response, so that the bucket stays empty until the last attempt.
+    await_that("the replica is ready", || Ok(client.get("/readyz")?.status == 200))?;
+    // Exclude `LostResponse`, so that the bucket stays empty until the last attempt.
     store.proxy.inject("PUT", FAULTS.into_iter().filter(|fault| !matches!(fault, Fault::LostResponse)));
     count(cluster.url(), 1)?;
     await_that("the write is saved", || {

@@ -1,5 +1,7 @@
-//! The conformance suite: one test a scenario and runner, named `runner::scenario`. What a runner cannot play is listed
-//! as ignored, with the reason. A known difference (`known-differences.toml`) is run, and must fail as it is known to.
+//! Runs the conformance suite, with one test named `runner::scenario` for each runner and scenario.
+//!
+//! A scenario that a runner does not support is reported as ignored, with the reason. A scenario
+//! listed in `known-differences.toml` is run, and must fail in the documented way.
 
 use std::env;
 use std::path::Path;
@@ -21,14 +23,15 @@ use dayfly_tests::spin::SpinRunner;
 use dayfly_tests::stepped::SteppedRunner;
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 
-/// The runners to play on, with commas between them; without it, all.
+/// Environment variable with a comma-separated list of runners to use. If unset, all runners are
+/// used.
 const RUNNERS_VARIABLE: &str = "DAYFLY_TEST_RUNNERS";
-/// The runners that need no service.
+/// The runners that need no external service.
 const SELF_CONTAINED: [&str; 4] = ["core", "component", "native", "program"];
 
 fn main() -> Result<()> {
     let mut arguments = Arguments::from_args();
-    // Driven replicas wait more than they work.
+    // The scenarios mostly wait, so use more threads than cores.
     arguments.test_threads.get_or_insert(8);
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
     let scenarios = read_folder(&folder.join("../crates/conformance/scenarios"))?;
@@ -67,7 +70,7 @@ fn main() -> Result<()> {
             let (runner, scenario, matrix) = (runner.clone(), scenario.clone(), matrix.clone());
             let name = format!("{}::{}", runner.name(), scenario.name);
             trials.push(Trial::ignorable_test(name, move || {
-                // Should it panic.
+                // Record a failure first, in case the scenario panics.
                 matrix.note(scenario_at, runner_at, Outcome::Failed);
                 let outcome = run(&*runner, &scenario, known.as_ref())?;
                 matrix.note(scenario_at, runner_at, outcome.clone());
@@ -81,7 +84,7 @@ fn main() -> Result<()> {
         }
     }
     let conclusion = libtest_mimic::run(&arguments, trials);
-    // What ends the process below would leave them running.
+    // `exit` below skips destructors, which would leave the child processes running.
     program.end_all();
     if let Some(file) = env::var_os(matrix::VARIABLE) {
         matrix.write(Path::new(&file), &scenario_names, &runner_names)?;
@@ -89,12 +92,13 @@ fn main() -> Result<()> {
     conclusion.exit()
 }
 
-/// Plays a scenario, if the runner can. A failure is an error, but for one that is known.
+/// Runs a scenario if the runner supports it. Returns an error for any failure except a known
+/// difference.
 fn run(runner: &dyn Runner, scenario: &Scenario, known: Option<&Difference>) -> Result<Outcome, Failed> {
     let told = |error: anyhow::Error| Failed::from(format!("{error:#}"));
     match (runner.refuses(scenario), known) {
         (Some(reason), Some(_)) if runner.absence().is_none() => {
-            Err(told(anyhow!("tests/known-differences.toml has it, but this runner does not play it: {reason}")))
+            Err(told(anyhow!("the scenario is in tests/known-differences.toml, but this runner skips it: {reason}")))
         }
         (Some(reason), _) => Ok(Outcome::Refused(reason)),
         (None, Some(known)) => {

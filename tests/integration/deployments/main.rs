@@ -1,4 +1,5 @@
-//! The real `dayfly conformance` on deployments of every kind: what a good one is told, and that a bad one is found out.
+//! Runs the `dayfly conformance` command against every kind of deployment, and checks that correct
+//! deployments pass and faulty ones fail.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -20,17 +21,17 @@ use dayfly_tests::process::program_file;
 use dayfly_tests::program::Program;
 use serde_json::{Value, json};
 
-/// Any free port of this machine alone.
+/// A loopback address on which the OS picks a free port.
 const ANYWHERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-/// At least so many scenarios clients can bring about.
+/// Lower bound on the number of scenarios that can run through the HTTP API alone.
 const PLAYABLE: u64 = 45;
 
 fn conformance(url: &str, arguments: &[&str]) -> Result<Output> {
     Ok(Command::new(program_file()?).args(["conformance", "--url", url]).args(arguments).output()?)
 }
 
-/// The report of a run that ends with this code.
+/// Runs `dayfly conformance`, checks that it exits with `code`, and returns its JSON report.
 fn report(url: &str, arguments: &[&str], code: i32) -> Result<Value> {
     let output = conformance(url, &[&["--json"][..], arguments].concat())?;
     let text = String::from_utf8_lossy(&output.stdout);
@@ -43,23 +44,27 @@ fn report(url: &str, arguments: &[&str], code: i32) -> Result<Value> {
     serde_json::from_str(&text).with_context(|| text.into_owned())
 }
 
-/// Plays all scenarios on a good deployment, which holds a key already.
+/// Checks that all scenarios pass on the deployment at `url`.
 fn passes(url: &str, arguments: &[&str]) -> Result<()> {
     at_least_pass(PLAYABLE, url, arguments)
 }
 
-/// The same, where at least so many are played.
+/// Checks that at least `least` scenarios pass, that none fails, and that an existing key is the
+/// only one left afterwards.
 fn at_least_pass(least: u64, url: &str, arguments: &[&str]) -> Result<()> {
     let mut client = Client::new(url)?;
     let body = json!({"add": ["kept"]}).to_string();
-    ensure!(client.send("POST", "/v1/data/gset/theirs", &[], body.as_bytes())?.status == 200, "no key to begin with");
+    ensure!(
+        client.send("POST", "/v1/data/gset/theirs", &[], body.as_bytes())?.status == 200,
+        "cannot write the initial key"
+    );
     let report = report(url, arguments, 0)?;
     let told = |name: &str| report[name].as_u64().with_context(|| format!("no {name} in {report}"));
     ensure!(told("passed")? >= least && told("failed")? == 0 && told("no_answer")? == 0, "{report}");
     ensure!(report["left"].is_null() && report["interrupted"] == false, "{report}");
     let left = json!([{"key": "theirs", "type": "gset"}]);
-    // Whoever answers may yet have to hear of the last deletions.
-    await_that("only the key that was there is left", || Ok(client.get("/v1/keys?limit=1000")?.json()?["keys"] == left))
+    // Poll, because the replica that responds may not have received the last deletions yet.
+    await_that("only the initial key is left", || Ok(client.get("/v1/keys?limit=1000")?.json()?["keys"] == left))
 }
 
 #[test]
@@ -103,12 +108,13 @@ fn nodes_over_rabbitmq_pass() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn functions_pass() -> Result<()> {
-    // A request to a function that is still awake after another takes one more environment; so few are enough.
+    // A request to a function that is still lingering starts another environment. With a short
+    // linger, four are enough.
     let variables = vec![("DAYFLY_LINGER".to_owned(), "0.2".to_owned())];
     let settings = Settings { concurrency: 4, variables, ..Settings::of(&fresh_cluster("deployment")) };
     let platform = Platform::start(settings);
     let front = Front::listen(&platform, ANYWHERE)?;
-    // Not all: each write keeps an environment busy for a while.
+    // Run only a subset, because each write keeps an environment busy while it lingers.
     at_least_pass(5, &front.url(), &["--wake", &front.url(), "--filter", "set"])
 }
 
@@ -121,10 +127,10 @@ fn an_application_for_spin_passes() -> Result<()> {
     application.kill()
 }
 
-/// What stands between a client and a good deployment, and what it does to it.
+/// A proxy handler that makes a correct deployment misbehave.
 type Meddler = fn(&mut Client, Request) -> Result<Answer>;
 
-/// Counts each increment twice.
+/// Applies each increment twice.
 fn twice(client: &mut Client, request: Request) -> Result<Answer> {
     if request.method == "POST" && request.path.starts_with("/v1/data/gcounter/") {
         client.ask(&request)?;
@@ -132,7 +138,7 @@ fn twice(client: &mut Client, request: Request) -> Result<Answer> {
     client.ask(&request)
 }
 
-/// Answers that keys are deleted, and deletes none.
+/// Acknowledges deletions without applying them.
 fn forgetful(client: &mut Client, request: Request) -> Result<Answer> {
     let in_a_batch = request.path == "/v1/batch" && String::from_utf8_lossy(&request.body).contains("\"delete\":true");
     if request.method != "DELETE" && !in_a_batch {
@@ -148,7 +154,7 @@ fn forgetful(client: &mut Client, request: Request) -> Result<Answer> {
     Ok(answer)
 }
 
-/// Has a replica that names nobody.
+/// Strips the `dayfly-replica` header from responses.
 fn nameless(client: &mut Client, request: Request) -> Result<Answer> {
     let mut answer = client.ask(&request)?;
     answer.headers.retain(|(name, _)| name != "dayfly-replica");

@@ -1,6 +1,6 @@
-//! The database outlives its replicas: a load goes in through `dayfly load` while every replica that was there at the
-//! start is reclaimed or killed. What is then read, from any replica, is what a plain sequential program computes from
-//! the same lines.
+//! Tests that the database outlives its replicas. `dayfly load` imports data while all initial
+//! replicas are reclaimed or killed. Afterwards, the replicas must hold the state that a sequential
+//! model computes from the same input.
 
 use std::collections::BTreeSet;
 use std::io::{BufWriter, Write};
@@ -17,14 +17,14 @@ use dayfly_tests::process::program_file;
 use dayfly_tests::program::Program;
 use serde_json::Value;
 
-/// How many packages are made up: three operations each, and changes to a quarter of them.
+/// Number of generated packages. Each takes three operations, and a quarter are changed later.
 const PACKAGES: usize = 1_500;
-/// So many lines go in at a time, and then a pause, so that the load lasts longer than the longest life.
+/// Lines sent between pauses. The pauses make the load outlast the longest replica lifetime.
 const SLICE: usize = 50;
 const PAUSE: Duration = Duration::from_millis(100);
-/// The key that tells how far the load has come.
+/// The key in which `dayfly load` records its progress.
 const MARK: &str = "loaded/ephemeral";
-/// The mean life of a replica; none lives longer than three times that.
+/// Mean replica lifetime. No replica lives longer than three times this value.
 const MEAN_LIFE_SECONDS: f64 = 2.0;
 
 #[test]
@@ -47,10 +47,11 @@ fn outlive() -> Result<()> {
 
     let began = Instant::now();
     load(&program, &lines)?;
-    // The load lasts longer, so that what follows is not what makes the first replicas end.
+    // The load must outlast the maximum lifetime, so that the initial replicas exit while it is
+    // running.
     ensure!(began.elapsed().as_secs_f64() > 3.0 * MEAN_LIFE_SECONDS, "the load was over too soon");
     let gone: Vec<bool> = first.iter().map(|name| is_gone(&program, name)).collect::<Result<_>>()?;
-    ensure!(gone.iter().all(|gone| *gone), "of the first replicas some live: {first:?}, gone: {gone:?}");
+    ensure!(gone.iter().all(|gone| *gone), "some initial replicas are still alive: {first:?}, gone: {gone:?}");
 
     let mut expected = Plain::of_lines(lines.iter().map(String::as_str))?;
     expected.put_mark(MARK, lines.len());
@@ -59,7 +60,7 @@ fn outlive() -> Result<()> {
     ensure!(from_replicas >= 2, "only {from_replicas} replicas were read");
 
     let told = program.end()?;
-    let last = told.iter().rev().find(|line| line["second"].is_u64()).context("no line a second")?;
+    let last = told.iter().rev().find(|line| line["second"].is_u64()).context("no per-second status line")?;
     ensure!(last["extinctions"] == 0 && last["lost"] == 0, "{last}");
     let ended = last["killed"].as_u64().unwrap_or(0) + last["reclaimed"].as_u64().unwrap_or(0);
     ensure!(ended >= 8, "{last}");
@@ -67,7 +68,8 @@ fn outlive() -> Result<()> {
     Ok(())
 }
 
-/// Hands all lines to `dayfly load`, slowly. Where a replica dies over a batch, the mark tells whether it is applied.
+/// Pipes `lines` slowly into `dayfly load`. If a replica dies during a batch, the loader uses the
+/// progress key to determine whether the batch was applied.
 fn load(program: &Program, lines: &[String]) -> Result<()> {
     let mut child = Command::new(program_file()?)
         .args(["load", "-", "--json", "--quiet", "--retry", "30", "--mark", MARK, "--url", program.url()])
@@ -78,7 +80,7 @@ fn load(program: &Program, lines: &[String]) -> Result<()> {
     for slice in lines.chunks(SLICE) {
         let sent = slice.iter().try_for_each(|line| writeln!(input, "{line}")).and_then(|()| input.flush());
         if sent.is_err() {
-            // It has ended early, and tells why.
+            // The loader exited early. Its summary, checked below, has the reason.
             break;
         }
         thread::sleep(PAUSE);
@@ -93,14 +95,14 @@ fn load(program: &Program, lines: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Whether the platform says that there is no such replica (any more).
+/// Returns whether the platform reports that the replica `name` no longer exists.
 fn is_gone(program: &Program, name: &str) -> Result<bool> {
     let answer = Client::new(program.url())?.get(&format!("/replicas/{name}/v1/status"))?;
     Ok(answer.status == 503)
 }
 
-/// Reads until the state is the expected one. A replica that is being filled, or that has just been thawed, may not know
-/// everything yet.
+/// Polls until the state equals `expected`. A replica that is bootstrapping or was just thawed may
+/// still lack some writes.
 fn until_equal(expected: &Plain, url: &str) -> Result<()> {
     let until = Instant::now() + TIMEOUT;
     loop {
@@ -113,7 +115,8 @@ fn until_equal(expected: &Plain, url: &str) -> Result<()> {
     }
 }
 
-/// Reads the whole state from single replicas, as many as live long enough; their roots must agree too. Gives how many.
+/// Checks the full state and the state digest of up to about four individual replicas, and returns
+/// how many were checked.
 fn read_from_replicas(program: &Program, expected: &Plain) -> Result<usize> {
     let mut roots = BTreeSet::new();
     let mut read = BTreeSet::new();
@@ -126,11 +129,11 @@ fn read_from_replicas(program: &Program, expected: &Plain) -> Result<usize> {
             if status.status != 200 || body["complete"] != true || read.contains(&name) {
                 continue;
             }
-            // It may be killed while it is read, and then another one serves as well.
+            // The replica may be killed while it is being read. Any other replica will do.
             let Ok(differences) = expected.differences(client, 5) else { continue };
-            ensure!(differences.is_empty(), "{name} says that it is complete: {differences:?}");
+            ensure!(differences.is_empty(), "{name} reports being complete but differs: {differences:?}");
             roots.insert(body["root"].as_str().context("a status without root")?.to_owned());
-            ensure!(roots.len() == 1, "nothing is written, and roots differ: {roots:?}");
+            ensure!(roots.len() == 1, "state digests differ although writes have stopped: {roots:?}");
             read.insert(name);
         }
     }

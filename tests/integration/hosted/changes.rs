@@ -1,4 +1,4 @@
-//! Stories of clients that follow a value, or wait for one.
+//! Checks for event streams and long polls, which run against every host.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
@@ -22,15 +22,16 @@ pub fn streams_tell_changes(url: &str) -> Result<()> {
 
     let definition = json!({"from": {"prefix": "score/"}, "steps": [{"sum": "/value"}]});
     expect(url, "PUT", "/v1/views/total", &definition, 204)?;
-    await_that("the view is there", || Ok(ask(url, "GET", "/v1/views/total", &[], &Value::Null)?.status == 200))?;
+    await_that("the view exists", || Ok(ask(url, "GET", "/v1/views/total", &[], &Value::Null)?.status == 200))?;
     let score = || increment(url, "/v1/data/gcounter/score%2Fanna", 7).map(drop);
     let first = follow(url, "/v1/views/total", score, |event| event["value"] == 7)?;
     ensure!(first["value"] == 0, "{first}");
     Ok(())
 }
 
-/// Makes a change after the first event, which it gives, and reads on until one is as wanted. Like a browser it connects again
-/// when a stream ends: on Lambda each brings one event.
+/// Subscribes to `path`, calls `change` after the first event, and reads until an event satisfies
+/// `is_wanted`. Returns the first event. Like a browser, it reconnects when the stream closes,
+/// since Lambda sends one event per stream.
 fn follow(url: &str, path: &str, change: impl Fn() -> Result<()>, is_wanted: impl Fn(&Value) -> bool) -> Result<Value> {
     let (address, mut last_id, mut events) = (url.replace("http://", ""), String::new(), Vec::new());
     let is_told = await_that(path, || {
@@ -71,7 +72,7 @@ pub fn reads_wait(url: &str) -> Result<()> {
     let read = ask(url, "GET", key, &[wait, after], &Value::Null)?;
     ensure!(json_of(&read)["value"] == 3, "{read:?}");
 
-    // Waits that end in vain.
+    // Long polls that time out.
     let (wait, etag) = (("prefer", "wait=2"), read.header("etag").context("a read has an etag")?);
     let unchanged = ask(url, "GET", key, &[wait, after, ("if-none-match", etag)], &Value::Null)?;
     ensure!(unchanged.status == 304, "{unchanged:?}");
@@ -80,7 +81,7 @@ pub fn reads_wait(url: &str) -> Result<()> {
     Ok(())
 }
 
-/// The answer to a read that was sent a second before the key is incremented.
+/// Sends a read, increments `key` one second later, and returns the response to the read.
 fn answered_after_an_increment(url: &str, key: &str, path: &str, headers: &[(&str, &str)]) -> Result<Answer> {
     thread::scope(|threads| {
         let reading = threads.spawn(|| ask(url, "GET", path, headers, &Value::Null));

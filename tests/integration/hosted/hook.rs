@@ -1,4 +1,4 @@
-//! A server on loopback that triggers call.
+//! A loopback HTTP server that receives and records trigger calls.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,10 +11,10 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use dayfly_tests::gateway::Gateway;
 
-/// Longer than any host stays awake for nothing.
+/// Response delay of `/slow`. It is longer than any idle host stays awake.
 const SLOW: Duration = Duration::from_secs(3);
 
-/// A request that it has answered, or is about to.
+/// A recorded request.
 #[derive(Clone, Debug)]
 pub struct Seen {
     pub uri: Uri,
@@ -28,7 +28,8 @@ impl Seen {
     }
 }
 
-/// Answers `/flaky` with 500 the first time, `/slow` after a while, `/never` not at all, `/to?URL` with a redirect there, and all else with 202.
+/// A webhook receiver. `/flaky` fails once with 500, `/slow` responds after a delay, `/never`
+/// hangs, `/to?URL` redirects to the URL, and all other paths return 202.
 pub struct Hook {
     gateway: Gateway,
     seen: Arc<Mutex<Vec<Seen>>>,
@@ -46,12 +47,12 @@ impl Hook {
         self.gateway.url()
     }
 
-    /// As `trigger-hosts` names it.
+    /// Returns `host:port`, the format that `trigger-hosts` expects.
     pub fn host(&self) -> String {
         self.url().replace("http://", "")
     }
 
-    /// The requests whose paths begin so.
+    /// Returns the recorded requests whose path starts with `path`.
     pub fn seen(&self, path: &str) -> Vec<Seen> {
         self.seen.lock().unwrap().iter().filter(|seen| seen.uri.path().starts_with(path)).cloned().collect()
     }

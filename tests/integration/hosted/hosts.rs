@@ -1,4 +1,4 @@
-//! The same stories on each host.
+//! Runs the same checks of triggers, watches, bounded counters and idempotency on every host.
 
 use std::fs::{self, File};
 use std::process::Command;
@@ -17,12 +17,12 @@ use serde_json::{Value, json};
 use crate::hook::{Hook, Seen};
 use crate::{ask, changes, expect, json_of, repeats};
 
-/// Made up.
+/// Dummy AWS credentials.
 const KEYS: [(&str, &str); 3] =
     [("AWS_ACCESS_KEY_ID", "AKIDTEST"), ("AWS_SECRET_ACCESS_KEY", "made/up"), ("AWS_SESSION_TOKEN", "token+/=")];
 const FUNCTION: &str = "arn:aws:lambda:eu-west-1:123456789012:function:withdraw";
 
-/// Two servers that may be called, and one that may not.
+/// Two webhook receivers that are listed in `trigger-hosts`, and one that is not.
 struct Hooks {
     first: Hook,
     second: Hook,
@@ -53,7 +53,7 @@ fn trigger(url: &str, name: &str) -> Result<Value> {
     Ok(json_of(&ask(url, "GET", &format!("/v1/triggers/{name}"), &[], &Value::Null)?))
 }
 
-/// Waits until a trigger is done, and gives it.
+/// Waits until the trigger `name` is in the state `done`, and returns its status.
 fn done(url: &str, name: &str) -> Result<Value> {
     let mut last = Value::Null;
     let is_done = await_that(name, || {
@@ -63,7 +63,7 @@ fn done(url: &str, name: &str) -> Result<Value> {
     is_done.with_context(|| last.to_string()).map(|()| last)
 }
 
-/// Waits until an attempt of a trigger has failed with this in its reason.
+/// Waits until the trigger `name` reports an error that contains `reason`.
 fn failed(url: &str, name: &str, reason: &str) -> Result<()> {
     let has_failed = || Ok(trigger(url, name)?["error"].as_str().is_some_and(|error| error.contains(reason)));
     await_that(name, has_failed).with_context(|| format!("{:?}", trigger(url, name)))
@@ -81,7 +81,8 @@ fn decrements_wait_for_their_leases(url: &str) -> Result<()> {
     let mut last = expect(url, "POST", PATH, &json!({"increment": 5}), 200)?;
     for (status, left) in [(200, json!(3)), (200, json!(1)), (409, Value::Null)] {
         let after = last.header("dayfly-context").context("a write has a token")?;
-        // The lease that a client names must not reach the component, which would refuse it as unknown.
+        // The host must strip a client's `dayfly-lease` header, which the component would reject as
+        // an unknown lease.
         let headers = [("dayfly-after", after), ("prefer", "wait=30"), ("dayfly-lease", "7")];
         last = ask(url, "POST", PATH, &headers, &json!({"decrement": 2}))?;
         ensure!((last.status, &json_of(&last)["value"]) == (status, &left), "{} {}", last.status, json_of(&last));
@@ -101,7 +102,7 @@ fn triggers_call(url: &str, Hooks { first, second, unlisted }: &Hooks) -> Result
     reach_the_bound(url)?;
 
     let (id, calls) = (done(url, "flaky")?["id"].clone(), first.seen("/flaky"));
-    ensure!(calls.len() >= 2, "the 500 was taken for a success");
+    ensure!(calls.len() >= 2, "the call was not retried after a 500");
     for call in calls {
         let event = json!({"id": id, "trigger": "flaky", "when": {"type": "gcounter", "key": "shown", "until": 3}});
         ensure!(serde_json::from_slice::<Value>(&call.body)? == event && call.uri == "/flaky?a=b", "{call:?}");
@@ -123,7 +124,8 @@ fn triggers_call(url: &str, Hooks { first, second, unlisted }: &Hooks) -> Result
     Ok(())
 }
 
-/// Whether the request, as it has arrived, was signed with [`KEYS`] within the last five minutes.
+/// Returns whether the request has a valid SigV4 signature made with [`KEYS`] in the last five
+/// minutes.
 fn is_signed(seen: &Seen) -> Result<bool> {
     let [access_key_id, secret_access_key, token] = KEYS.map(|(_, value)| value);
     let keys = KeyPair { access_key_id, secret_access_key, session_token: Some(token) };
@@ -140,20 +142,21 @@ fn a_call_is_given_up(url: &str, hook: &Hook) -> Result<()> {
     failed(url, "never", "no response within 10 s")
 }
 
-/// Nobody asks anything after the bound is reached, so only the call keeps the host awake.
+/// Checks that a pending trigger call keeps the host awake. No request is sent after the threshold
+/// is reached, so nothing else does.
 fn a_slow_call_is_waited_for(url: &str, hook: &Hook, await_sleep: impl Fn() -> Result<()>) -> Result<()> {
     await_sleep()?;
     define(url, "slow", "call", json!({"url": format!("{}/slow", hook.url())}))?;
     await_sleep()?;
     reach_the_bound(url)?;
     await_sleep()?;
-    ensure!(hook.seen("/slow").len() == 1, "it slept before the answer");
+    ensure!(hook.seen("/slow").len() == 1, "the host slept before the call completed");
     let slow = trigger(url, "slow")?;
     ensure!(slow["state"] == "done" && slow["attempts"] == 1, "{slow}");
     Ok(())
 }
 
-/// The program, which finds no credentials but those that it is given.
+/// Returns a `dayfly` command that cannot find the AWS credentials of the test environment.
 fn program(folder: &StateFolder) -> Result<Command> {
     let mut command = Command::new(program_file()?);
     for name in KEYS.map(|(name, _)| name).into_iter().chain(["AWS_PROFILE"]) {
@@ -234,7 +237,7 @@ fn a_bad_entry_of_the_list_stops_the_start() -> Result<()> {
     Ok(())
 }
 
-/// One environment of it has been woken for so many seconds.
+/// Starts a simulated Lambda function and wakes one environment for `seconds`.
 fn function(hosts: &str, linger: &str, seconds: u64) -> Result<(Platform, Front)> {
     let variables = KEYS.into_iter().chain([("DAYFLY_TRIGGER_HOSTS", hosts), ("DAYFLY_LINGER", linger)]);
     let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
@@ -248,7 +251,8 @@ fn function(hosts: &str, linger: &str, seconds: u64) -> Result<(Platform, Front)
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn on_a_function() -> Result<()> {
     let hooks = Hooks::start()?;
-    // One stays awake, as with a keeper: an environment that starts while all others are frozen would lack what was written.
+    // Keep one environment awake, as a keeper would. One that starts while all others are frozen
+    // would lack the earlier writes.
     let (_platform, front) = function(&hooks.listed(), "quiet", 900)?;
     all_stories_hold(&front.url(), &hooks)
 }
@@ -264,7 +268,8 @@ fn a_function_stays_awake_for_a_call() -> Result<()> {
     Ok(())
 }
 
-/// One whose platform lets it call any port of loopback, unless the variables say otherwise.
+/// Starts a Spin application that may call any loopback port, unless `variables` sets
+/// `trigger_address`.
 fn application(state: &StateFolder, hosts: &str, variables: &[(&str, &str)]) -> Result<Application> {
     let mut variables = [variables, &[("trigger_hosts", hosts)]].concat();
     if variables.iter().all(|(name, _)| *name != "trigger_address") {

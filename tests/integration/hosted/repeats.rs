@@ -1,4 +1,5 @@
-//! One request that reaches several replicas at the same time, as when a platform retries a function that is still running.
+//! Checks deduplication when one request reaches several replicas at once, as when a platform
+//! retries a function that is still running.
 
 use std::sync::Barrier;
 use std::thread;
@@ -10,10 +11,11 @@ use serde_json::{Value, json};
 
 use crate::{ask, json_of};
 
-/// How often two replicas must have written, since neither had heard of the other's write.
+/// Required number of races, in which two replicas both apply a request before receiving the
+/// other's write.
 const RACES: u32 = 3;
 
-/// Increments the counter of this name by requests that go to all these replicas, and expects each to count once.
+/// Sends each increment of `counter` to all `urls` at once, and checks that it is counted once.
 pub fn count_once(urls: &[&str], counter: &str) -> Result<()> {
     let (mut requests, mut races, mut last) = (0, 0, Vec::new());
     await_that("two replicas write", || {
@@ -22,7 +24,8 @@ pub fn count_once(urls: &[&str], counter: &str) -> Result<()> {
         races += u32::from(last.iter().filter(|answer| json_of(answer)["changed"] == json!([true])).count() >= 2);
         Ok(races == RACES)
     })?;
-    // A replica that has the others' writes reads too much until all repetitions are undone.
+    // Poll, because a replica that has merged the others' writes overcounts until all duplicates
+    // are undone.
     for (url, write) in urls.iter().flat_map(|url| last.iter().map(move |write| (url, write))) {
         let token = write.header("dayfly-context").context("a write has a token")?;
         let (path, mut read) = (format!("/v1/data/gcounter/{counter}"), Value::Null);
@@ -46,6 +49,6 @@ fn increment_at_once(urls: &[&str], counter: &str, key: &str) -> Result<Vec<Answ
     };
     thread::scope(|threads| {
         let increments: Vec<_> = urls.iter().map(|url| threads.spawn(move || increment(url))).collect();
-        increments.into_iter().map(|increment| increment.join().expect("asking does not panic")).collect()
+        increments.into_iter().map(|increment| increment.join().expect("a client thread panicked")).collect()
     })
 }

@@ -1,4 +1,4 @@
-//! A bounded counter that many clients buy from, while its replicas fail.
+//! Tests that many clients cannot oversell a bounded counter while its replicas fail.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
@@ -13,11 +13,12 @@ use crate::{ask, expect, json_of};
 
 const PATH: &str = "/v1/data/bcounter/tickets";
 const STOCK: u64 = 300;
-/// At each node.
+/// Clients per node.
 const CLIENTS: u64 = 4;
 const PATIENCE: Duration = Duration::from_secs(180);
 
-/// Buys one by one until none is to be had, or the node, if it is the one to be killed, is gone.
+/// Decrements the counter until it is exhausted or, if `is_doomed` is set, until the node is
+/// killed.
 fn buy(url: &str, is_doomed: bool, sold: &AtomicU64) -> Result<()> {
     let until = Instant::now() + PATIENCE;
     while Instant::now() < until {
@@ -26,10 +27,10 @@ fn buy(url: &str, is_doomed: bool, sold: &AtomicU64) -> Result<()> {
             answer => answer?,
         };
         match (answer.status, json_of(&answer)["error"]["code"].as_str()) {
-            // What is unconfirmed is applied.
+            // An unconfirmed write has been applied, so it counts as a sale.
             (200, _) | (503, Some("unconfirmed")) => drop(sold.fetch_add(1, Ordering::SeqCst)),
             (409, Some("insufficient")) => return Ok(()),
-            // The last rights may be with the stopped node and the dead one.
+            // The frozen node and the killed node may hold the remaining rights.
             (503, Some("no_rights")) if sold.load(Ordering::SeqCst) >= STOCK - 2 * CLIENTS => return Ok(()),
             (503, Some("no_rights")) => {}
             _ => bail!("{} {}", answer.status, json_of(&answer)),
@@ -56,7 +57,8 @@ fn no_more_than_the_stock_is_sold_while_one_node_is_stopped_and_one_is_killed() 
         stopped.freeze()?;
         killed.kill()?;
         let bought = early.into_iter().flatten().try_for_each(|client| client.join().expect("no panic"));
-        // It goes on with the leases that it had, after the others have sold what they could.
+        // The node resumes with its old counter leases, after the others have sold all that they
+        // could.
         stopped.thaw()?;
         late.into_iter().try_for_each(|client| client.join().expect("no panic")).and(bought)
     })?;
@@ -65,7 +67,7 @@ fn no_more_than_the_stock_is_sold_while_one_node_is_stopped_and_one_is_killed() 
     let (sold, value) = (sold.load(Ordering::SeqCst), left["value"].as_u64().unwrap_or(u64::MAX));
     ensure!(sold <= STOCK && value <= STOCK - sold, "{sold} are sold, and {left} are left");
     ensure!(sold >= STOCK - 2 * CLIENTS, "only {sold} are sold, and {left} are left");
-    // Each client of the dead node may have bought one without hearing of it.
+    // Each client of the killed node may have made one purchase without receiving the response.
     ensure!(sold + value + CLIENTS >= STOCK, "{sold} are sold, and only {left} are left");
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! The real `dayfly keep` over a platform of functions that reclaims their environments, and functions in one cluster
-//! with native replicas; both over a real RabbitMQ.
+//! Tests `dayfly keep` on a simulated Lambda platform that reclaims environments, and a cluster
+//! that mixes functions with native replicas. Both tests use a real RabbitMQ.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -21,16 +21,16 @@ use dayfly_tests::process::program_file;
 use serde_json::{Value, json};
 
 const POLL: Duration = Duration::from_millis(100);
-/// How many replicas are kept.
+/// Number of replicas that the keeper keeps awake.
 const KEPT: usize = 4;
 
-/// Any free port of this machine alone.
+/// A loopback address on which the OS picks a free port.
 const ANYWHERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-/// A whole number from the environment, in seconds.
+/// Reads a whole number of seconds from an environment variable, with a default if it is unset.
 fn seconds(variable: &str, usual: u64) -> Result<u64> {
     match env::var(variable) {
-        Ok(text) => text.parse().with_context(|| format!("{variable}: {text:?} is no number of seconds")),
+        Ok(text) => text.parse().with_context(|| format!("{variable}: {text:?} is not a number of seconds")),
         Err(_) => Ok(usual),
     }
 }
@@ -45,7 +45,7 @@ fn request(method: &str, path: &str, body: &Value) -> Request {
     Request { method: method.into(), path: path.into(), body, ..Request::default() }
 }
 
-/// A running `dayfly keep --json`. Dropping it kills it.
+/// A running `dayfly keep --json` process, which is killed on drop.
 struct Keeper {
     child: Child,
     told: Arc<Mutex<Vec<Value>>>,
@@ -68,31 +68,31 @@ impl Keeper {
         Ok(Self { child, told })
     }
 
-    /// What it has told of this kind.
+    /// Returns the JSON lines printed so far whose `event` field equals `event`.
     fn told(&self, event: &str) -> Vec<Value> {
         let told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
         told.iter().filter(|line| line["event"] == event).cloned().collect()
     }
 
-    /// Ends it as Ctrl-C does, and gives the last standing that it told.
+    /// Stops the keeper with SIGINT, and returns the last status that it printed.
     fn end(mut self) -> Result<Value> {
         let sent = Command::new("kill").args(["-INT", &self.child.id().to_string()]).status()?;
-        ensure!(sent.success(), "it cannot be told to end");
+        ensure!(sent.success(), "cannot send SIGINT to the keeper");
         let mut ended = None;
         await_that("the keeper ends", || {
             ended = self.child.try_wait()?;
             Ok(ended.is_some())
         })?;
         ensure!(ended.is_some_and(|ended| ended.success()), "the keeper ended with {ended:?}");
-        // What it wrote last may still be on its way.
-        await_that("it tells its end", || Ok(!self.told("ended").is_empty()))?;
-        self.told("status").pop().context("it told no standing")
+        // The reader thread may not have read the last output lines yet.
+        await_that("the keeper reports its exit", || Ok(!self.told("ended").is_empty()))?;
+        self.told("status").pop().context("the keeper printed no status")
     }
 }
 
 impl Drop for Keeper {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // Ignore errors, since the process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -102,8 +102,8 @@ fn names(platform: &Platform) -> BTreeSet<String> {
     platform.standing().environments.into_iter().map(|environment| environment.name).collect()
 }
 
-/// Of what is kept on a platform that takes every environment at an age, nothing is lost; see `tests/README.md` for the
-/// variables that make it longer.
+/// The keeper prevents data loss on a platform that reclaims every environment at a fixed age.
+/// `tests/README.md` lists the variables that make this test run longer.
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_value_outlives_every_environment_that_ever_held_it() -> Result<()> {
@@ -134,7 +134,7 @@ fn a_value_outlives_every_environment_that_ever_held_it() -> Result<()> {
         thread::sleep(POLL);
     }
 
-    // One that is thawed for this, or a new one that the others fill.
+    // The read goes to a thawed replica or to a new one, which must bootstrap first.
     let mut read = Value::Null;
     await_that("a complete replica reads", || {
         let answer = client.get("/v1/data/pncounter/start")?;
@@ -150,7 +150,7 @@ fn a_value_outlives_every_environment_that_ever_held_it() -> Result<()> {
     let awake = |status: &Value| status["targets"][0]["awake"].as_u64().unwrap_or_default();
     await_that("four replicas are awake", || Ok(keeper.told("status").last().map(awake) >= Some(KEPT as u64)))?;
     ensure!(keeper.told("nobody_holds").is_empty());
-    // From the first that had all on.
+    // Find the fewest replicas awake at any time after the target was first reached.
     let least = keeper.told("status").iter().map(awake).skip_while(|awake| *awake < KEPT as u64).min();
     let least = least.unwrap_or_default();
     let told = keeper.end()?;
@@ -159,7 +159,7 @@ fn a_value_outlives_every_environment_that_ever_held_it() -> Result<()> {
     let kept = &told["targets"][0];
     eprintln!(
         "kept {KEPT} replicas for {} s, each woken for {seconds} s and reclaimed at {reclaim} s, \
-         at least {least} awake: {} environments started, {} reclaimed, {} ended by themselves; \
+         at least {least} awake: {} environments started, {} reclaimed, {} exited unexpectedly; \
          {} requests, {} throttled, {} errors, {:.1} GB-s billed. The keeper: {kept}",
         lasts.as_secs(),
         standing.bill.cold_starts,
@@ -192,9 +192,9 @@ fn functions_and_native_replicas_are_one_cluster() -> Result<()> {
     let replicas: BTreeSet<&str> = woken.iter().filter_map(|answer| answer["replica"].as_str()).collect();
     ensure!(replicas.len() == FUNCTIONS, "{woken:?}");
 
-    // Who lingers takes no other event: then another environment would.
+    // A lingering environment accepts no event, so wait, or the next request would start a new one.
     platform.await_idle()?;
-    // What functions write natives read, and the other way round.
+    // Native replicas must see the functions' writes, and vice versa.
     json_of(&platform.ask(&request("POST", "/v1/data/orset/tags", &json!({"add": ["lambda"]})))?)?;
     for node in &nodes {
         let operation = request("POST", "/v1/data/orset/tags", &json!({"add": [node.name()]}));
@@ -203,13 +203,14 @@ fn functions_and_native_replicas_are_one_cluster() -> Result<()> {
     let all = json!(["lambda", "one", "two"]);
     let has_all = |answer: &Answer| Ok(answer.status == 200 && json_of(answer)?["value"] == all);
     for node in &nodes {
-        await_that("a native replica has all", || has_all(&node.client()?.get("/v1/data/orset/tags")?))?;
+        await_that("a native replica has all writes", || has_all(&node.client()?.get("/v1/data/orset/tags")?))?;
     }
-    // Each request takes the environment that has been frozen for longest, so that all are asked.
+    // Each request goes to the environment that has been frozen longest, so this loop reaches all
+    // of them.
     platform.await_idle()?;
     let mut asked = BTreeSet::new();
     for _ in 0..FUNCTIONS {
-        await_that("a function has all", || {
+        await_that("a function has all writes", || {
             let answer = platform.ask(&request("GET", "/v1/data/orset/tags", &Value::Null))?;
             asked.extend(answer.header("dayfly-replica").map(str::to_owned));
             has_all(&answer)
@@ -218,7 +219,7 @@ fn functions_and_native_replicas_are_one_cluster() -> Result<()> {
     }
     ensure!(asked.iter().map(String::as_str).collect::<BTreeSet<_>>() == replicas, "{asked:?} of {replicas:?}");
 
-    await_that("all agree", || {
+    await_that("all replicas converge", || {
         let root = json!(settle(&nodes.iter().collect::<Vec<_>>(), TIMEOUT)?);
         let woken = wake_all()?;
         platform.await_idle()?;

@@ -1,4 +1,5 @@
-//! Functions on a simulated platform that really stops their processes, over a real RabbitMQ.
+//! Tests the Lambda host against a real RabbitMQ, on a simulated platform that freezes its
+//! processes.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
 use std::thread;
@@ -18,23 +19,23 @@ use dayfly_tests::function::{Function, Outcome, read_answer, tokio};
 use dayfly_tests::node::{Node, broker_url, fresh_cluster};
 use serde_json::{Value, json};
 
-/// The connections of a cluster that the broker has open, by their ports.
+/// Returns the client ports of the cluster's open broker connections.
 fn connections(cluster: &str) -> Result<Vec<String>> {
     let told = control(&["-q", "list_connections", "peer_port", "client_properties", "--no-table-headers"])?;
     let ours = told.lines().filter(|line| line.contains(&format!("\"dayfly {cluster}\"")));
     Ok(ours.filter_map(|line| line.split('\t').next()).map(str::to_owned).collect())
 }
 
-/// The queues of a cluster that somebody consumes.
+/// Returns the cluster's queues that have a consumer.
 fn consumed(cluster: &str) -> Result<Vec<String>> {
     let told = control(&["-q", "list_queues", "name", "consumers", "--no-table-headers"])?;
     let ours = told.lines().filter(|line| line.starts_with(&format!("dayfly.{cluster}.")) && !line.ends_with("\t0"));
     Ok(ours.map(str::to_owned).collect())
 }
 
-/// Waits until another replica was told that this one is awake until then.
+/// Waits until `witness` lists `replica` as awake until at least `until`.
 fn await_told_awake(witness: &Node, replica: &str, until: u64) -> Result<()> {
-    await_that("others are told until when it is awake", || {
+    await_that("the awake period is announced", || {
         let members: Value = serde_json::from_slice(&witness.client()?.get("/v1/members")?.body)?;
         let members = members["members"].as_array().context("no members")?;
         let member = members.iter().find(|member| member["name"] == replica);
@@ -42,7 +43,8 @@ fn await_told_awake(witness: &Node, replica: &str, until: u64) -> Result<()> {
     })
 }
 
-/// Wakes it until it has the whole database.
+/// Wakes the function repeatedly until it has finished bootstrapping, and returns the last wake
+/// response.
 fn fill(function: &Function) -> Result<Value> {
     let until = Instant::now() + TIMEOUT;
     loop {
@@ -50,7 +52,7 @@ fn fill(function: &Function) -> Result<Value> {
         if woken["complete"] == true {
             return Ok(woken);
         }
-        ensure!(Instant::now() < until, "it is not filled: {woken}");
+        ensure!(Instant::now() < until, "the function did not finish bootstrapping: {woken}");
     }
 }
 
@@ -69,9 +71,9 @@ fn a_function_reads_and_writes_and_says_where_it_is() -> Result<()> {
     );
     ensure!(Some(member["name"].as_str().context("no name")?) == answer.header("dayfly-replica"), "{body}");
 
-    // As a REST API asks.
+    // Use the event format of an API Gateway REST API.
     let event = json!({"httpMethod": "GET", "path": "/v1/keys", "multiValueQueryStringParameters": {"prefix": ["a/"]}});
-    let Outcome::Answer(answer) = function.invoke(event)? else { anyhow::bail!("an error") };
+    let Outcome::Answer(answer) = function.invoke(event)? else { anyhow::bail!("expected a response") };
     let keys: Value = serde_json::from_slice(&read_answer(&answer)?.body)?;
     ensure!(keys["keys"] == json!([{"key": "a/b", "type": "gset"}]), "{keys}");
     function.kill()
@@ -121,7 +123,8 @@ fn a_function_waits_for_a_change_and_tells_it_as_an_event() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn an_answer_does_not_wait_for_the_lingering() -> Result<()> {
-    // Longer than all waits of this test: had the answer waited for it, the platform would have stopped the process.
+    // Linger for longer than any timeout in this test. If the response waited for the linger to
+    // finish, the platform would have frozen the process by then.
     let cluster = fresh_cluster("lambda");
     let witness = Node::start(&cluster, "witness", &[])?;
     let function = Function::start(&cluster, &[("DAYFLY_LINGER", "100")])?;
@@ -139,11 +142,12 @@ fn a_quiet_function_is_frozen_long_before_its_deadline_and_holds_nothing_then() 
     let function = Function::start(&cluster, &[("DAYFLY_LINGER", "quiet:0.2")])?;
     fill(&function)?;
     ensure!(function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?.value()? == json!(["x"]));
-    // What waits for this gives up before the invocation's time is over.
+    // This wait times out before the invocation's deadline, so it passes only if the function stops
+    // lingering early.
     function.await_frozen()?;
     ensure!(consumed(&cluster)? == Vec::<String>::new());
 
-    // A short freeze leaves the connections as they were, that to publish and that to consume, and they are used again.
+    // Both connections, for publishing and for consuming, survive a short freeze and are reused.
     let before = connections(&cluster)?;
     ensure!(before.len() == 2, "{before:?}");
     ensure!(function.get("/v1/data/gset/k")?.value()? == json!(["x"]));
@@ -171,14 +175,14 @@ fn a_value_survives_freeze_thaw_and_kill() -> Result<()> {
     first.post("/v1/data/pncounter/k", &json!({"increment": 3}))?.value()?;
     first.await_frozen()?;
     let second = Function::start(&cluster, &[])?;
-    // Both are awake for a while, as a keeper would have it.
+    // Keep the first function awake while the second bootstraps, as a keeper would.
     let id = first.begin(json!({"wake": {"seconds": 10}}))?;
     let woken = fill(&second)?;
     ensure!(woken["filled_ms"].is_u64(), "{woken}");
     first.outcome(&id)?;
     ensure!(second.get("/v1/data/pncounter/k")?.value()? == json!(3));
 
-    // What one writes while the other is frozen it reads with its next invocation.
+    // A function that was frozen during a write sees that write on its next invocation.
     second.await_frozen()?;
     first.post("/v1/data/pncounter/k", &json!({"increment": 2}))?.value()?;
     first.await_frozen()?;
@@ -193,9 +197,9 @@ fn a_value_survives_freeze_thaw_and_kill() -> Result<()> {
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_function_that_was_frozen_until_the_broker_gave_it_up_connects_anew() -> Result<()> {
     let cluster = fresh_cluster("lambda");
-    // With a shorter one, a busy machine loses connections by itself.
+    // With a shorter AMQP heartbeat, a busy machine would lose connections even without a freeze.
     let broker = format!("{}?heartbeat=4", broker_url()?);
-    // It stays awake while it is looked for its connections, which takes seconds on a busy machine.
+    // Linger while the test lists the connections, which takes seconds on a busy machine.
     let function = Function::start(&cluster, &[("DAYFLY_BROKER", &broker), ("DAYFLY_LINGER", "6")])?;
     fill(&function)?;
     function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?.value()?;
@@ -224,13 +228,14 @@ fn a_wake_is_cut_to_the_deadline_and_said_as_it_is() -> Result<()> {
     let until = woken["awake_until"].as_u64().context("no time")?;
     let deadline_ms = system_now_ms() + limit.as_millis() as u64;
     ensure!((before_ms + 1..deadline_ms).contains(&until), "{woken} of {before_ms} to {deadline_ms}");
-    // Everyone is told the same.
+    // The function announces the same awake period to its peers.
     await_told_awake(&witness, woken["replica"].as_str().context("no name")?, until)?;
-    // It says itself that it has lingered: the platform's patience is as long as an invocation.
+    // The function must finish on its own, since the platform would wait until the invocation's
+    // deadline.
     function.await_frozen()?;
     let frozen_ms = system_now_ms();
-    // What it does before a freeze has to be done by then, so it begins a little earlier.
-    ensure!(frozen_ms + 1_000 > until, "it was to be awake until {until}, and was frozen at {frozen_ms}");
+    // Allow one second: the function stops slightly early to prepare for the freeze.
+    ensure!(frozen_ms + 1_000 > until, "expected to be awake until {until}, but frozen at {frozen_ms}");
 
     let request = |method: &str, body: &str| Request {
         method: method.into(),
@@ -250,10 +255,12 @@ fn a_wake_is_cut_to_the_deadline_and_said_as_it_is() -> Result<()> {
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn an_unknown_event_is_told_what_is_accepted() -> Result<()> {
     let function = Function::start(&fresh_cluster("lambda"), &[])?;
-    let Outcome::Error(kind, message) = function.invoke(json!({"hello": 1}))? else { anyhow::bail!("an answer") };
+    let Outcome::Error(kind, message) = function.invoke(json!({"hello": 1}))? else {
+        anyhow::bail!("expected an error")
+    };
     ensure!(kind == "Dayfly.UnknownEvent" && message.contains("[hello]"), "{kind}: {message}");
     ensure!(message.contains("rmqMessagesByQueue") && message.contains("wake"), "{message}");
-    // It was none of the replica's, and the function goes on.
+    // The unknown event never reached the replica, and the function keeps working.
     ensure!(function.get("/v1/status")?.status == 200);
     function.kill()
 }
@@ -295,7 +302,9 @@ fn without_a_broker_requests_are_refused_until_there_is_one() -> Result<()> {
         }
         function.await_frozen()?;
     }
-    let Outcome::Error(kind, _) = function.invoke(json!({"wake": {"seconds": 1}}))? else { anyhow::bail!("an answer") };
+    let Outcome::Error(kind, _) = function.invoke(json!({"wake": {"seconds": 1}}))? else {
+        anyhow::bail!("expected an error")
+    };
     ensure!(kind == "Dayfly.NoReplica");
     hand_on_from(TcpListener::bind(away)?, real, u64::MAX);
     ensure!(function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?.value()? == json!(["x"]));
@@ -306,7 +315,7 @@ fn without_a_broker_requests_are_refused_until_there_is_one() -> Result<()> {
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn what_an_event_source_took_from_a_queue_is_taken_in() -> Result<()> {
     let cluster = fresh_cluster("lambda");
-    // Hears what everyone is told, as a queue would that is bound to the exchange for an event source.
+    // Capture all broadcasts, as an event source's queue bound to the exchange would.
     let bodies = tokio().block_on(async {
         let broker = AmqpBroker::new(AmqpConfig::new(broker_url()?, cluster.as_str()))?;
         let attachment = Attachment { name: "tap".to_owned(), retention_ms: 7_200_000 };
@@ -332,7 +341,7 @@ fn what_an_event_source_took_from_a_queue_is_taken_in() -> Result<()> {
         anyhow::Ok(bodies)
     })?;
     ensure!(!bodies.is_empty());
-    // The writer is dead, and nobody else has what it wrote.
+    // The writer has been killed, so no replica has its write.
     let function = Function::start(&cluster, &[])?;
     fill(&function)?;
     ensure!(function.get("/v1/data/gset/k")?.status == 404);
@@ -343,7 +352,7 @@ fn what_an_event_source_took_from_a_queue_is_taken_in() -> Result<()> {
     messages.push(json!({"basicProperties": {}, "redelivered": false, "data": "!"}));
     messages.push(json!({"basicProperties": {}, "redelivered": false, "data": STANDARD.encode("no frame")}));
     let event = json!({"eventSource": "aws:rmq", "rmqMessagesByQueue": {"tap::/": messages}});
-    let Outcome::Answer(answer) = function.invoke(event)? else { anyhow::bail!("an error") };
+    let Outcome::Answer(answer) = function.invoke(event)? else { anyhow::bail!("expected a response") };
     ensure!(answer == json!({"received": bodies.len() + 1, "broken": 1}), "{answer}");
     ensure!(function.get("/v1/data/gset/k")?.value()? == json!(["x"]));
     function.kill()
@@ -364,8 +373,8 @@ fn functions_that_are_frozen_most_of_the_time_converge() -> Result<()> {
             function.post("/v1/data/pncounter/n", &json!({"increment": 1}))?.value()?;
         }
     }
-    // Each is woken by itself, as by requests now and then, and is frozen again.
-    await_that("they agree", || {
+    // Each function is woken separately by a request, and is frozen again afterwards.
+    await_that("the functions converge", || {
         let read = |function: &Function| {
             let set = function.get("/v1/data/gset/k")?.value()?;
             let elements = set.as_array().map_or(0, Vec::len) as u64;
@@ -380,10 +389,10 @@ fn functions_that_are_frozen_most_of_the_time_converge() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn an_environment_that_is_told_to_end_says_farewell_and_leaves_no_inbox() -> Result<()> {
-    let cluster = fresh_cluster("farewell");
+    let cluster = fresh_cluster("shutdown");
     let other = Function::start(&cluster, &[])?;
     fill(&other)?;
-    // Half a second may be too little on a busy machine, where one of several gets it done.
+    // Retry, because the half second allowed for shutdown may be too short on a busy machine.
     let mut attempts = 0;
     let name = loop {
         let function = Function::start(&cluster, &[])?;
@@ -395,7 +404,7 @@ fn an_environment_that_is_told_to_end_says_farewell_and_leaves_no_inbox() -> Res
         if code == Some(0) && !queues.contains(&name) {
             break name;
         }
-        ensure!(attempts < 10, "it ended with {code:?}, and there are {queues}");
+        ensure!(attempts < 10, "exit code {code:?}, remaining queues: {queues}");
     };
     let state = || -> Result<Value> {
         let members: Value = serde_json::from_slice(&other.get("/v1/members")?.body)?;
@@ -405,7 +414,7 @@ fn an_environment_that_is_told_to_end_says_farewell_and_leaves_no_inbox() -> Res
             .find(|member| member["name"] == name.as_str())
             .map_or(Value::Null, |member| member["state"].clone()))
     };
-    // Those who are gone may still be listed, and say so.
+    // A replica that has left may still be listed, with the state `gone`.
     ensure!(matches!(state()?.as_str(), None | Some("gone")), "{}", state()?);
     other.kill()
 }

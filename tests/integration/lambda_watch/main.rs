@@ -1,5 +1,6 @@
-//! The packaged function under a second emulator of Lambda's APIs, `cargo lambda watch`, over a real RabbitMQ. It shares no
-//! code with the simulator of `lambda.rs`, and freezes nothing.
+//! Tests the packaged function against a real RabbitMQ under `cargo lambda watch`, an independent
+//! emulator of Lambda's APIs. Unlike the simulator that the `lambda` tests use, it never freezes
+//! processes.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -25,7 +26,8 @@ fn run(test: impl FnOnce() -> Result<()>) {
 fn what_is_written_by_the_url_of_one_environment_is_read_by_invoking_another() {
     run(|| {
         let emulator = Emulator::start(&fresh_cluster("watch"))?;
-        // It lives on: when one environment is killed, this emulator answers no other one's call for events any more.
+        // Keep this environment alive: once one is killed, the emulator stops delivering events to
+        // the others.
         let _first = emulator.environment(&function(1), &[])?;
         let woken = emulator.wake(&function(1))?;
         let written = emulator.ask_url(&function(1), "POST", "/v1/data/gcounter/visits", r#"{"increment":3}"#)?;
@@ -38,7 +40,7 @@ fn what_is_written_by_the_url_of_one_environment_is_read_by_invoking_another() {
         let read = read_answer(&json_of(&emulator.invoke(&function(2), &url_event(&read))?)?)?;
         ensure!(json_of(&read)?["value"] == json!(3), "{read:?}");
         let by = read.headers.iter().find(|(name, _)| name == "dayfly-replica").map(|(_, value)| json!(value));
-        ensure!(by.as_ref() == Some(&other["replica"]), "{by:?} answered, and not {}", other["replica"]);
+        ensure!(by.as_ref() == Some(&other["replica"]), "{by:?} responded instead of {}", other["replica"]);
         Ok(())
     });
 }
@@ -60,7 +62,7 @@ fn a_packaged_function_and_a_native_replica_are_one_cluster() {
             if read.status == 200 && json_of(&read)?["value"] == json!(["lambda"]) {
                 break;
             }
-            ensure!(Instant::now() < until, "the native replica does not have it: {read:?}");
+            ensure!(Instant::now() < until, "the native replica lacks the write: {read:?}");
             thread::sleep(POLL);
         }
         let root = emulator.wake(&function(1))?["root"].clone();

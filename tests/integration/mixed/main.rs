@@ -1,5 +1,6 @@
-//! Native replicas, functions and applications for Spin are one cluster over one broker, under load, while faults befall them
-//! and the broker. In a file of its own, so that no other test meets a broker that is away.
+//! A short soak test of one cluster of native, Lambda and Spin replicas, under load and with faults
+//! in the replicas and the broker. It is a separate binary, so that its broker outages affect no
+//! other test.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
@@ -8,7 +9,7 @@ use anyhow::{Result, ensure};
 use dayfly_tests::soak::run::run;
 use dayfly_tests::soak::settings::Settings;
 
-/// Decides what is drawn; what befalls whom is then a mixture of everything.
+/// Seed of the fault schedule, chosen to produce a broad mix of faults.
 const SEED: u64 = 6;
 
 #[test]
@@ -24,7 +25,7 @@ fn twelve_replicas_of_three_hosts_come_to_agree_on_what_the_oracle_knows() -> Re
     let tellers: usize = report.components.values().flat_map(|hashes| hashes.values()).sum();
     ensure!(tellers == 12, "{:?}", report.components);
 
-    // Otherwise all this would prove little.
+    // Check that the run did enough work for the assertions above to be meaningful.
     ensure!(report.ended("confirmed") >= 200, "{:?}", report.writes_by_host);
     let bought: u64 = report.purchases.values().filter_map(|ended| ended.get("confirmed")).sum();
     ensure!(bought > 0, "{:?}", report.purchases);
@@ -36,7 +37,7 @@ fn twelve_replicas_of_three_hosts_come_to_agree_on_what_the_oracle_knows() -> Re
     }
     for (whom, kinds) in [("replicas", 4), ("broker", 1)] {
         let told = report.faults.get(whom).map_or(0, BTreeMap::len);
-        ensure!(told >= kinds, "{told} kinds of faults befell the {whom}: {:?}", report.faults);
+        ensure!(told >= kinds, "only {told} kinds of faults were injected into the {whom}: {:?}", report.faults);
     }
     for host in ["native", "lambda", "spin"] {
         ensure!(report.writes_by_host[host]["confirmed"] > 20, "{:?}", report.writes_by_host);

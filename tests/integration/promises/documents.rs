@@ -10,34 +10,37 @@ use wit_parser::{Resolve, SourceMap, TypeDefKind};
 
 use crate::markdown::{Block, blocks, code, only_table, pieces, section, sentences, titles};
 
-/// The head of docs/reference/guarantees.md's table of what a write survives.
+/// Header row of the table in `docs/reference/guarantees.md` that lists which events a write
+/// survives.
 const SURVIVES_HEAD: [&str; 2] = ["event", "outcome for an acknowledged write"];
 
-/// The section that it stands in.
+/// Title of the section that contains the durability table.
 const SURVIVES_TITLE: &str = "What a write survives";
 
-/// The sections of docs/reference/http-api.md; another one would have to be read as well.
+/// The expected sections of `docs/reference/http-api.md`. A new section must be added to the
+/// parser.
 const HTTP_TITLES: [&str; 6] = ["Keys and types", "Requests", "Headers", "Large values", "Waiting", "Errors"];
 
-/// The last section of that page. It differs from host to host, so no guarantees are extracted from it.
+/// The last section of the HTTP API page. It differs between hosts, so no guarantees are extracted
+/// from it.
 const HOST_ROUTES_TITLE: &str = "Host routes";
 
-/// The head of that page's table of errors.
+/// Header row of the error table in the HTTP API page.
 const ERRORS_HEAD: [&str; 3] = ["status", "code", "meaning"];
 
-/// Words that say what a bound counts.
+/// Words that are recognized as the unit of a numeric limit.
 const UNITS: [&str; 8] = ["bytes", "KiB", "MiB", "deep", "operations", "fields", "writers", "writes"];
 
-/// A part of a document, and the promises that it makes, in its order.
+/// A group of guarantees from one document.
 #[derive(Debug)]
 pub struct Chapter {
-    /// Which part.
+    /// The heading of this group in the generated report.
     pub title: &'static str,
-    /// The identifiers of its promises.
+    /// The ids of the guarantees, in document order.
     pub promises: Vec<String>,
 }
 
-/// What docs/reference/guarantees.md promises.
+/// Extracts the guarantees from `docs/reference/guarantees.md`.
 pub fn guarantees(document: &str) -> Result<Vec<Chapter>> {
     let survives = blocks(section(document, Some(SURVIVES_TITLE))?)?;
     let mut promises = Vec::new();
@@ -60,7 +63,7 @@ pub fn guarantees(document: &str) -> Result<Vec<Chapter>> {
     checked(chapters)
 }
 
-/// What docs/reference/http-api.md promises.
+/// Extracts the guarantees from `docs/reference/http-api.md`.
 pub fn http_api(document: &str) -> Result<Vec<Chapter>> {
     let expected = [&HTTP_TITLES[..], &[HOST_ROUTES_TITLE]].concat();
     ensure!(titles(document) == expected, "expected the sections {expected:?}, found {:?}", titles(document));
@@ -108,12 +111,13 @@ pub fn http_api(document: &str) -> Result<Vec<Chapter>> {
     checked(chapters)
 }
 
-/// Each status with each of its codes, in the order of docs/reference/http-api.md.
+/// Returns every (status, error code) pair in `docs/reference/http-api.md`, in document order.
 pub fn codes(document: &str) -> Result<Vec<(String, String)>> {
     error_codes(&blocks(section(document, Some("Errors"))?)?)
 }
 
-/// What the files of wit/ promise: of each interface the functions, of each record the fields, of each variant the cases.
+/// Extracts one guarantee for each function, record field, and variant or enum case in the WIT
+/// files.
 pub fn wit(files: &[(String, String)]) -> Result<Vec<Chapter>> {
     let mut resolve = Resolve::default();
     let mut sources = SourceMap::default();
@@ -132,7 +136,7 @@ pub fn wit(files: &[(String, String)]) -> Result<Vec<Chapter>> {
                 TypeDefKind::Variant(variant) => variant.cases.iter().map(|case| case.name.as_str()).collect(),
                 TypeDefKind::Enum(cases) => cases.cases.iter().map(|case| case.name.as_str()).collect(),
                 TypeDefKind::Type(_) => Vec::new(),
-                other => bail!("wit/ has a {} now, {name}: say what it promises", other.as_str()),
+                other => bail!("wit/ has a {} now, {name}: define which guarantees it makes", other.as_str()),
             };
             promises.extend(parts.iter().map(|part| format!("wit: {name}.{part}")));
         }
@@ -141,13 +145,13 @@ pub fn wit(files: &[(String, String)]) -> Result<Vec<Chapter>> {
     checked(vec![Chapter { title: "wit/*.wit, functions, fields and cases", promises }])
 }
 
-/// That no chapter is empty, and no identifier stands for two promises.
+/// Returns `chapters` after checking that none is empty and that all ids are unique.
 fn checked(chapters: Vec<Chapter>) -> Result<Vec<Chapter>> {
     let mut seen = BTreeSet::new();
     for chapter in &chapters {
-        ensure!(!chapter.promises.is_empty(), "no promise in {}", chapter.title);
+        ensure!(!chapter.promises.is_empty(), "no guarantee in {}", chapter.title);
         for id in &chapter.promises {
-            ensure!(seen.insert(id), "two promises have the id {id:?}");
+            ensure!(seen.insert(id), "two guarantees have the id {id:?}");
         }
     }
     Ok(chapters)
@@ -174,7 +178,7 @@ fn header_name(text: &str) -> String {
     text.split(':').next().unwrap_or_default().to_owned()
 }
 
-/// `{"increment": n}` and the like.
+/// Returns the operation name from JSON such as `{"increment": n}`.
 fn operation_name(text: &str) -> Option<&str> {
     let (name, rest) = text.strip_prefix("{\"")?.split_once('"')?;
     rest.starts_with(':').then_some(name)
@@ -193,7 +197,8 @@ fn operations(blocks: &[Block]) -> Result<Vec<String>> {
     Ok(promises)
 }
 
-/// Each request, each parameter of it, each header that its answer names, and the operation that only it takes.
+/// Returns guarantee ids for each route, its query parameters, its extra operations, and the
+/// headers that its response column mentions.
 fn request_promises(rows: &[Vec<String>]) -> Result<Vec<String>> {
     let mut promises = Vec::new();
     for row in rows {
@@ -223,11 +228,12 @@ fn request_promises(rows: &[Vec<String>]) -> Result<Vec<String>> {
     Ok(promises)
 }
 
-/// Codes stand outside of brackets; what is in them explains.
+/// Parses the error table into (status, code) pairs. Inline code in parentheses is explanatory and
+/// is skipped.
 fn error_codes(blocks: &[Block]) -> Result<Vec<(String, String)>> {
     let mut codes = Vec::new();
     for row in only_table(blocks, &ERRORS_HEAD)? {
-        ensure!(row[0].len() == 3 && row[0].bytes().all(|byte| byte.is_ascii_digit()), "{:?} is no status", row[0]);
+        ensure!(row[0].len() == 3 && row[0].bytes().all(|byte| byte.is_ascii_digit()), "{:?} is not a status", row[0]);
         let is_code = |text: &str| text.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
         let pieces = pieces(&row[1])?.into_iter().filter(|(is_marked, depth, _)| *is_marked && *depth == 0);
         let found: Vec<_> = pieces.filter(|(_, _, text)| is_code(text)).collect();
@@ -237,9 +243,10 @@ fn error_codes(blocks: &[Block]) -> Result<Vec<(String, String)>> {
     Ok(codes)
 }
 
-/// The bounds that a text names: numbers with what they count, and ranges; but for statuses, years, and numbers of standards.
+/// Extracts the numeric limits and ranges in `text`, with their units. Skips status codes, years
+/// and RFC numbers.
 fn numbers(text: &str, is_status: impl Fn(&str) -> bool) -> Result<Vec<String>> {
-    // Where code stood there is something that is neither a word nor a number.
+    // Replace inline code with a placeholder that is neither a word nor a number.
     let plain = pieces(text)?.into_iter().map(|(is_code, _, part)| if is_code { "`".to_owned() } else { part });
     let plain: String = plain.collect();
     let raw: Vec<&str> = plain.split_whitespace().collect();
@@ -277,7 +284,8 @@ fn numbers(text: &str, is_status: impl Fn(&str) -> bool) -> Result<Vec<String>> 
     Ok(found)
 }
 
-/// A number, or one with `− 1` behind it, and where it ends.
+/// Parses a number or an expression such as `2^64 − 1`, and returns it with the index of its last
+/// token.
 fn number_at(tokens: &[&str], at: usize, ends: impl Fn(usize) -> bool) -> (String, usize) {
     let is_less =
         !ends(at) && tokens.get(at + 1) == Some(&"−") && tokens.get(at + 2).is_some_and(|word| is_number(word));
@@ -294,7 +302,7 @@ mod tests {
     use super::*;
 
     fn found(text: &str) -> Vec<String> {
-        numbers(text, |text| text == "404").expect("proper")
+        numbers(text, |text| text == "404").expect("the input is valid")
     }
 
     #[test]
@@ -321,7 +329,7 @@ mod tests {
 
     #[test]
     fn an_api_is_read() {
-        let chapters = http_api(HTTP).expect("proper");
+        let chapters = http_api(HTTP).expect("the input is valid");
         let all: Vec<_> = chapters.iter().flat_map(|chapter| &chapter.promises).map(String::as_str).collect();
         let expected = [
             "operation: gset add",
@@ -368,7 +376,7 @@ mod tests {
         let document = "# D\n\n## What a write survives\n\nIt lasts for long<!--lasts-->.\n\n\
             | event | outcome for an acknowledged write |\n|---|---|\n| `kill` comes<!--kill--> | survives |\n\n\
             ## Types\n\n| type | operations | concurrent writes |\n|---|---|---|\n| `a`, `b` | x | y |\n";
-        let chapters = guarantees(document).expect("proper");
+        let chapters = guarantees(document).expect("the input is valid");
         assert_eq!(chapters[0].promises, ["survives: kill", "says: lasts"]);
         assert_eq!(chapters[1].promises, ["concurrent: a", "concurrent: b"]);
         assert!(guarantees(&document.replace("| event |", "| cause |")).is_err());
@@ -378,7 +386,7 @@ mod tests {
     fn interfaces_are_read() {
         let text = "package a:b;\ninterface c { record r { x: u8 }\nenum e { f }\nvariant v { g(u8) }\ntype t = u8;\n\
             h: func(); }";
-        let chapters = wit(&[("a.wit".to_owned(), text.to_owned())]).expect("proper");
+        let chapters = wit(&[("a.wit".to_owned(), text.to_owned())]).expect("the input is valid");
         assert_eq!(chapters[0].promises, ["wit: c.h", "wit: r.x", "wit: e.f", "wit: v.g"]);
         let resource = text.replace("type t = u8;", "resource t;");
         assert!(wit(&[("a.wit".to_owned(), resource)]).is_err(), "something that is not understood");

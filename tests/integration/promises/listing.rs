@@ -8,13 +8,13 @@ use anyhow::Result;
 use crate::documents::Chapter;
 use crate::proofs::{Proof, Proofs};
 
-/// Promises that nothing proves.
+/// Returns the ids of the guarantees that have no proof.
 pub fn unproven<'a>(chapters: &'a [Chapter], proofs: &Proofs) -> Vec<&'a str> {
     let all = chapters.iter().flat_map(|chapter| &chapter.promises);
     all.filter(|id| !proofs.contains_key(*id)).map(String::as_str).collect()
 }
 
-/// What is said to be proven and is promised nowhere.
+/// Returns the ids that have a proof but appear in no document.
 pub fn unpromised<'a>(chapters: &[Chapter], proofs: &'a Proofs) -> Vec<&'a str> {
     let all: BTreeSet<&String> = chapters.iter().flat_map(|chapter| &chapter.promises).collect();
     proofs.keys().filter(|id| !all.contains(id)).map(String::as_str).collect()

@@ -30,7 +30,7 @@ fn document(path: &str) -> Result<String> {
     fs::read_to_string(root().join(path)).with_context(|| path.to_owned())
 }
 
-/// All that is promised.
+/// Extracts all guarantees from the reference pages and the WIT files.
 fn chapters() -> Result<Vec<Chapter>> {
     let mut chapters = documents::guarantees(&document(GUARANTEES)?).context(GUARANTEES)?;
     chapters.extend(documents::http_api(&document(HTTP_API)?).context(HTTP_API)?);
@@ -72,7 +72,7 @@ fn what_is_proven_is_promised() -> Result<()> {
     Ok(())
 }
 
-/// What every scenario holds answers against is what the document says.
+/// The error codes that the conformance scenarios accept must match the documented ones.
 #[test]
 fn codes_of_errors_are_those_of_the_document() -> Result<()> {
     let known = CODES.iter().flat_map(|(status, codes)| codes.iter().map(move |code| (status.to_string(), *code)));

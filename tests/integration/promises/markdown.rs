@@ -1,19 +1,19 @@
-//! The little Markdown that the documents with promises are written in. Reading is strict: what is none of it is an error,
-//! so that no promise is left out because it was written otherwise.
+//! Parses the subset of Markdown that the reference pages use. Any other syntax is an error, so
+//! that no guarantee is silently skipped because of its formatting.
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// A piece of a section.
+/// A top-level element of a section.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Block {
-    /// A paragraph or an item of a list, on one line.
+    /// A paragraph or list item, joined into one line.
     Text(String),
-    /// A table's rows, its head first.
+    /// The rows of a table, starting with the header row.
     Table(Vec<Vec<String>>),
 }
 
-/// What stands under a heading of the second level (`## TITLE`), up to the next one; with no title, what stands between
-/// the title of the document and the first of them.
+/// Returns the text between the heading `## TITLE` and the next second-level heading. If `title` is
+/// `None`, returns the introduction before the first such heading.
 pub fn section<'a>(document: &'a str, title: Option<&str>) -> Result<&'a str> {
     let from = match title {
         Some(title) => {
@@ -29,12 +29,13 @@ pub fn section<'a>(document: &'a str, title: Option<&str>) -> Result<&'a str> {
     Ok(&rest[..rest.find("\n## ").unwrap_or(rest.len())])
 }
 
-/// The titles of all sections.
+/// Returns the titles of all second-level headings.
 pub fn titles(document: &str) -> Vec<&str> {
     document.lines().filter_map(|line| line.strip_prefix("## ")).collect()
 }
 
-/// Parses a section into blocks. Subheadings and fenced examples state no guarantee and are skipped.
+/// Parses a section into blocks. Subheadings and fenced examples state no guarantee and are
+/// skipped.
 pub fn blocks(section: &str) -> Result<Vec<Block>> {
     let mut blocks = Vec::new();
     let mut is_open = false;
@@ -73,7 +74,7 @@ pub fn blocks(section: &str) -> Result<Vec<Block>> {
     blocks.into_iter().map(|block| if let Block::Table(rows) = block { table(rows) } else { Ok(block) }).collect()
 }
 
-/// Checks a table, and takes out the line under its head.
+/// Validates a table and removes the separator row below its header.
 fn table(mut rows: Vec<Vec<String>>) -> Result<Block> {
     let head = rows.first().context("an empty table")?.clone();
     ensure!(rows.len() > 2 && rows[1].iter().all(|cell| cell == "---"), "no table with a head: {head:?}");
@@ -84,7 +85,7 @@ fn table(mut rows: Vec<Vec<String>>) -> Result<Block> {
     Ok(Block::Table(rows))
 }
 
-/// The cells of a row.
+/// Splits a table row into cells, ignoring `|` in inline code.
 pub fn cells(line: &str) -> Result<Vec<String>> {
     let mut cells = vec![String::new()];
     let mut in_code = false;
@@ -97,13 +98,14 @@ pub fn cells(line: &str) -> Result<Vec<String>> {
             }
         }
     }
-    ensure!(!in_code, "code that does not end: {line:?}");
+    ensure!(!in_code, "unclosed inline code: {line:?}");
     let (first, last) = (cells.remove(0), cells.pop());
     ensure!(first.is_empty() && last.is_some_and(|last| last.is_empty()), "a row begins and ends with `|`: {line:?}");
     Ok(cells.iter().map(|cell| cell.trim().to_owned()).collect())
 }
 
-/// The table of a section, of which there is exactly one, without its head, which must be this.
+/// Returns the body rows of the only table in `blocks`, after checking that its header equals
+/// `head`.
 pub fn only_table(blocks: &[Block], head: &[&str]) -> Result<Vec<Vec<String>>> {
     let mut tables = blocks.iter().filter_map(|block| if let Block::Table(rows) = block { Some(rows) } else { None });
     let rows = tables.next().context("no table")?;
@@ -112,10 +114,10 @@ pub fn only_table(blocks: &[Block], head: &[&str]) -> Result<Vec<Vec<String>>> {
     Ok(rows[1..].to_vec())
 }
 
-/// A text's pieces: whether each is code, and at which depth of round brackets it stands.
+/// Splits `text` at backticks into `(is_code, parenthesis_depth, text)` spans.
 pub fn pieces(text: &str) -> Result<Vec<(bool, usize, String)>> {
     let parts: Vec<&str> = text.split('`').collect();
-    ensure!(parts.len() % 2 == 1, "code that does not end: {text:?}");
+    ensure!(parts.len() % 2 == 1, "unclosed inline code: {text:?}");
     let mut depth = 0_usize;
     let mut pieces = Vec::new();
     for (number, part) in parts.iter().enumerate() {
@@ -133,12 +135,13 @@ pub fn pieces(text: &str) -> Result<Vec<(bool, usize, String)>> {
     Ok(pieces)
 }
 
-/// The code in a text.
+/// Returns the inline code spans in `text`.
 pub fn code(text: &str) -> Result<Vec<String>> {
     Ok(pieces(text)?.into_iter().filter(|(is_code, _, _)| *is_code).map(|(_, _, part)| part).collect())
 }
 
-/// A text's sentences. One ends with a full stop before a space, outside of code.
+/// Splits `text` into sentences at each period that is followed by a space and is not in inline
+/// code.
 pub fn sentences(text: &str) -> Vec<String> {
     let mut sentences = vec![String::new()];
     let mut in_code = false;
@@ -180,7 +183,7 @@ mod tests {
             Block::Text("next".to_owned()),
             Block::Table(vec![row("a", "`|`"), row("1", "2")]),
         ];
-        assert_eq!(blocks(text).expect("proper"), expected);
+        assert_eq!(blocks(text).expect("the input is valid"), expected);
     }
 
     #[test]

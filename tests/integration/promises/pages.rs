@@ -1,4 +1,4 @@
-//! What pages name is there: the targets of their links, and the files and folders in their text.
+//! Checks that the link targets and file paths in all Markdown pages exist.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 
-/// Folders that hold nothing of the project's own.
+/// Directories to skip, because they hold no source files of the project.
 const FOREIGN: [&str; 3] = ["target", ".git", "node_modules"];
-/// What a word between backticks ends with that names a file.
+/// Suffixes that identify an inline code span as a path.
 const ENDINGS: [&str; 6] = [".rs", ".toml", ".md", ".wit", ".py", "/"];
-/// Files that commands make, and those of other machines.
+/// Prefixes of paths that are generated or lie outside the repository, and are not checked.
 const MADE: [&str; 5] = ["target/", "~/", "/", "$", ".spin/"];
 
-/// Names what pages name that is not there.
+/// Returns a description of each broken link or missing path in the pages under `root`.
 pub fn missing(root: &Path) -> Result<Vec<String>> {
     let (mut files, mut missing) = (BTreeSet::new(), Vec::new());
     collect(root, Path::new(""), &mut files)?;
@@ -33,12 +33,13 @@ pub fn missing(root: &Path) -> Result<Vec<String>> {
     Ok(missing)
 }
 
-/// All files and folders below this one, from the root; folders end with `/`.
+/// Recursively adds all paths under `below` to `files`, relative to `root`. Directories end with
+/// `/`.
 fn collect(root: &Path, below: &Path, files: &mut BTreeSet<String>) -> Result<()> {
     for entry in fs::read_dir(root.join(below))? {
         let entry = entry?;
         let path: PathBuf = below.join(entry.file_name());
-        let name = path.to_str().context("a path is no UTF-8")?.to_owned();
+        let name = path.to_str().context("a path is not UTF-8")?.to_owned();
         if !entry.file_type()?.is_dir() {
             files.insert(name);
         } else if !FOREIGN.iter().any(|foreign| entry.file_name() == *foreign) {
@@ -53,7 +54,8 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
     text.split("](").skip(1).filter_map(|rest| rest.split_once(')')).map(|(target, _)| target)
 }
 
-/// What stands between backticks and looks like a path of the project. Blocks of code are commands and what they say.
+/// Returns the inline code spans that look like repository paths. Code blocks are skipped, since
+/// they hold commands and output.
 fn paths(text: &str) -> impl Iterator<Item = &str> {
     let prose = text.split("```").step_by(2);
     let spans = prose.flat_map(|prose| prose.split('`').skip(1).step_by(2));
@@ -64,13 +66,13 @@ fn paths(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Pages shorten paths where it is clear what they speak of.
+/// Returns whether `path` exists. A suffix of a path also matches, since pages abbreviate paths.
 fn is_there(files: &BTreeSet<String>, path: &str) -> bool {
     let path = path.trim_start_matches("../");
     files.contains(path) || files.iter().any(|file| file.strip_suffix(path).is_some_and(|before| before.ends_with('/')))
 }
 
-/// Whether a page has a heading that this anchor leads to; every page has none.
+/// Returns whether `page` has a heading that matches `anchor`. An empty anchor always matches.
 fn has_heading(page: &Path, anchor: &str) -> Result<bool> {
     if anchor.is_empty() {
         return Ok(true);
@@ -86,7 +88,7 @@ fn has_heading(page: &Path, anchor: &str) -> Result<bool> {
 #[test]
 fn all_that_pages_name_is_there() -> Result<()> {
     let missing = missing(&crate::root())?;
-    ensure!(missing.is_empty(), "not there:\n  {}", missing.join("\n  "));
+    ensure!(missing.is_empty(), "broken references:\n  {}", missing.join("\n  "));
     Ok(())
 }
 

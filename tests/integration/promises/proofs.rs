@@ -1,4 +1,5 @@
-//! What proves a promise: scenarios, which say so beside `checks`, and named tests, which `tests/promises.toml` lists.
+//! Collects the proofs of each guarantee from the scenarios' `proves` lists and from
+//! `tests/promises.toml`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,21 +9,21 @@ use anyhow::{Context, Result, ensure};
 use dayfly_conformance::scenario::read_folder;
 use serde::Deserialize;
 
-/// Something that proves a promise.
+/// A scenario or test that covers a guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proof {
-    /// The scenario's name, or the test function's.
+    /// The name of the scenario or test function.
     pub name: String,
-    /// The file that it stands in, from the workspace's root.
+    /// The file that defines the scenario or test, relative to the workspace root.
     pub path: String,
-    /// Whether it is a scenario.
+    /// `true` for a conformance scenario, `false` for a Rust test.
     pub is_scenario: bool,
 }
 
-/// Proofs by the identifier of what they prove.
+/// Maps each guarantee id to its proofs.
 pub type Proofs = BTreeMap<String, Vec<Proof>>;
 
-/// `tests/promises.toml`.
+/// The contents of `tests/promises.toml`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct PromisesFile {
@@ -36,11 +37,11 @@ struct Proven {
     tests: Vec<String>,
 }
 
-/// All proofs of the workspace at this root: scenarios first, each kind in the order in which it is found.
+/// Reads all proofs in the workspace at `root`. Scenarios come before tests, each in file order.
 pub fn read(root: &Path) -> Result<Proofs> {
     let mut proofs = Proofs::new();
     for scenario in read_folder(&root.join("crates/conformance/scenarios"))? {
-        ensure!(!scenario.proves.is_empty(), "the scenario {} proves nothing that a document promises", scenario.name);
+        ensure!(!scenario.proves.is_empty(), "the scenario {} proves no documented guarantee", scenario.name);
         for id in scenario.proves {
             let path = format!("crates/conformance/scenarios/{}", scenario.file);
             add(&mut proofs, id, Proof { name: scenario.name.clone(), path, is_scenario: true })?;
@@ -72,7 +73,7 @@ fn add(proofs: &mut Proofs, id: String, proof: Proof) -> Result<()> {
     Ok(())
 }
 
-/// Whether a file of Rust has a test function of this name that is run.
+/// Returns whether the Rust source `text` defines a test called `name` that the suite runs.
 fn has_test(text: &str, name: &str) -> bool {
     let lines: Vec<&str> = text.lines().map(str::trim).collect();
     let begins = [format!("fn {name}("), format!("async fn {name}(")];
@@ -82,7 +83,7 @@ fn has_test(text: &str, name: &str) -> bool {
     let above = lines[..at].iter().rev();
     let attributes: Vec<_> = above.take_while(|line| line.starts_with("#[") || line.starts_with("//")).collect();
     let is_test = attributes.iter().any(|line| line.starts_with("#[test]") || line.starts_with("#[tokio::test"));
-    // xtask runs those that need a service.
+    // Tests that are ignored because they need a service still count, since xtask runs them.
     is_test && !attributes.iter().any(|line| line.starts_with("#[ignore") && !line.starts_with("#[ignore = \"needs "))
 }
 

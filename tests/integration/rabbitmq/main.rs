@@ -1,5 +1,5 @@
-//! Replicas as processes of their own, which share nothing but a real RabbitMQ, and what happens to such processes: frozen by
-//! SIGSTOP, killed by SIGKILL, with inboxes that overflow and a broker that keeps a log.
+//! Tests replicas that run as separate processes and share only a real RabbitMQ. Covers freezes
+//! (SIGSTOP), kills (SIGKILL), inbox overflow and the broker log.
 
 use std::process::Command;
 use std::thread;
@@ -19,7 +19,7 @@ use lapin::uri::AMQPUri;
 use lapin::{Connection, ConnectionProperties};
 use serde_json::Value;
 
-/// How long things may take to settle on a busy machine.
+/// Maximum time for the cluster to converge, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 fn run(test: impl FnOnce() -> Result<()>) {
@@ -45,7 +45,8 @@ fn post(node: &Node, path: &str, body: &str) -> Result<Answer> {
     node.client()?.send("POST", path, &json, body.as_bytes())
 }
 
-/// Writes; again if nothing was applied because the broker or its log does not keep up.
+/// Sends a write, retrying while the node rejects it as `busy` because the broker or its log is
+/// behind.
 fn write(node: &Node, path: &str, body: &str) -> Result<()> {
     let until = Instant::now() + PATIENCE;
     loop {
@@ -71,7 +72,7 @@ fn all(nodes: &[Node]) -> Vec<&Node> {
     nodes.iter().collect()
 }
 
-/// Writes so many values of so many bytes, each under a key of its own, in batches.
+/// Sets `count` registers, each to a value of `bytes` bytes.
 fn fill(node: &Node, prefix: &str, count: usize, bytes: usize) -> Result<()> {
     for number in 0..count {
         let value = format!("{number:08}").repeat(bytes / 8);
@@ -85,7 +86,8 @@ fn fill(node: &Node, prefix: &str, count: usize, bytes: usize) -> Result<()> {
 fn a_replica_frozen_for_longer_than_the_heartbeat_goes_on_where_it_was() {
     run(|| {
         let cluster = fresh_cluster("heartbeat");
-        // The broker gives the connection up after two or three times that. With less, a busy machine loses connections by itself.
+        // The broker closes a connection after two or three missed heartbeats. With a shorter
+        // interval, a busy machine would lose connections even without a freeze.
         let broker = format!("{}?heartbeat=4", broker_url()?);
         let mut nodes = Vec::new();
         for name in ["a", "b", "c"] {
@@ -128,7 +130,7 @@ fn a_newcomer_is_filled_though_its_server_and_then_itself_is_killed_in_the_midst
                 if status.entries > 0 {
                     return Ok(true);
                 }
-                ensure!(Instant::now() < until, "it is never served");
+                ensure!(Instant::now() < until, "the bootstrap never started");
             }
         };
         let newcomer = Node::start(&cluster, "new", &["--repair-kib", "64"])?;
@@ -136,7 +138,7 @@ fn a_newcomer_is_filled_though_its_server_and_then_itself_is_killed_in_the_midst
         nodes.remove(0).kill()?;
         let killed_itself = is_under_way(&newcomer)?;
         newcomer.kill()?;
-        ensure!(killed_server || killed_itself, "the repair was over before anybody was killed");
+        ensure!(killed_server || killed_itself, "the repair was over before any node was killed");
         let newcomer = Node::start(&cluster, "new", &["--repair-kib", "64"])?;
         newcomer.await_ready()?;
         settle(&[&nodes[0], &newcomer], PATIENCE)?;
@@ -168,7 +170,8 @@ fn more_than_an_awake_period_can_bring_comes_over_several_and_from_several_peers
             let status = newcomer.status()?;
             ensure!(status.repair.expected_entries as usize <= ENTRIES, "{status:?}");
             seen.push(status.entries);
-            // Its awake period is over; some time later another begins.
+            // Freeze the replica for two seconds, to interrupt its bootstrap as the end of an awake
+            // period would.
             newcomer.freeze()?;
             if cuts == 1 {
                 nodes.remove(0).kill()?;
@@ -176,12 +179,12 @@ fn more_than_an_awake_period_can_bring_comes_over_several_and_from_several_peers
             thread::sleep(Duration::from_secs(2));
             newcomer.thaw()?;
             cuts += 1;
-            ensure!(cuts < 60, "it does not come to an end: {seen:?}");
+            ensure!(cuts < 60, "the bootstrap does not finish: {seen:?}");
         }
         settle(&[&nodes[0], &nodes[1], &newcomer], PATIENCE)?;
         ensure!(cuts >= 3 && seen.is_sorted(), "{cuts} cuts: {seen:?}");
         let (received, needed) = (newcomer.status()?.repair.received_bytes, (ENTRIES * ENTRY_BYTES) as u64);
-        // At most a frame again for each cut, and the frames' own few bytes.
+        // Allow one repeated frame per interruption, plus 2 % of framing overhead.
         let allowed = needed + needed / 50 + (cuts + 1) * FRAME_BYTES;
         ensure!(received <= allowed, "{received} bytes came for {needed}, with {cuts} cuts");
         newcomer.leave()?;
@@ -227,7 +230,7 @@ fn two_thousand_confirmed_writes_survive_the_kill_of_two_thirds_at_once() {
                 .collect();
             writers.into_iter().try_for_each(|writer| writer.join().expect("no writer panics"))
         })?;
-        // Those that took the last writes go as well, at the same moment.
+        // Kill four of the six nodes at once, right after they acknowledged their last writes.
         let dead: Vec<Node> = nodes.drain(2..).collect();
         thread::scope(|scope| {
             let killers: Vec<_> = dead.into_iter().map(|node| scope.spawn(move || node.kill())).collect();
@@ -259,7 +262,8 @@ fn with_many_awake_the_combiner_carries_the_writes_and_its_death_loses_none() {
             let youngest = nodes.len() - 1 - number % 2;
             write(&nodes[youngest], "/v1/data/gcounter/k", r#"{"increment":1}"#)?;
             if number == 100 || number == 200 {
-                // The broker's single active consumer is the one that consumed first.
+                // Kill the combiner, which is the oldest node because the broker's single active
+                // consumer is the first to subscribe.
                 nodes.remove(0).kill()?;
             }
         }
@@ -287,7 +291,8 @@ fn when_all_are_dead_the_log_brings_everything_back() {
         for number in 0..500 {
             write(&nodes[number % 3], "/v1/data/orset/set", &format!("{{\"add\":[\"{number}\"]}}"))?;
         }
-        // Three times what the log keeps, so that what was written first is there by a snapshot alone.
+        // Write three times the log's capacity, so that the earliest writes survive only in a
+        // snapshot.
         for round in 0..32 {
             fill(&nodes[round % 3], "k", 25, 60_000)?;
             write(&nodes[round % 3], "/v1/data/orset/set", &format!("{{\"remove\":[\"{round}\"]}}"))?;
@@ -300,7 +305,7 @@ fn when_all_are_dead_the_log_brings_everything_back() {
         back.await_ready()?;
         ensure!(read(&back, "/v1/data/gcounter/early")? == 7);
         ensure!(read(&back, "/v1/data/orset/set")?.as_array().context("no set")?.len() == 468);
-        ensure!(back.status()?.root == root, "it is not what it was");
+        ensure!(back.status()?.root == root, "the restored state differs");
         back.leave()
     });
 }
@@ -311,11 +316,11 @@ fn a_folder_of_checkpoints_brings_everything_back() {
     run(|| {
         let cluster = fresh_cluster("data");
         let folder = ScratchPath::new("data");
-        let data = folder.to_str().context("the folder is UTF-8")?.to_owned();
+        let data = folder.to_str().context("the path is not UTF-8")?.to_owned();
         let node = Node::start(&cluster, "a", &["--data", &data])?;
         node.await_ready()?;
         fill(&node, "k", 100, 1_000)?;
-        // Left in good order: what was saved last is all there was.
+        // A graceful shutdown saves the complete state.
         let root = node.status()?.root;
         node.leave()?;
         let node = Node::start(&cluster, "b", &["--data", &data])?;
@@ -340,7 +345,7 @@ fn a_replica_thawed_after_the_retention_starts_anew_and_its_queue_was_gone() {
         write(&nodes[0], "/v1/data/gcounter/k", r#"{"increment":1}"#)?;
         nodes[2].thaw()?;
         settle(&all(&nodes), PATIENCE)?;
-        ensure!(nodes[2].status()?.incarnation > before, "it did not start anew");
+        ensure!(nodes[2].status()?.incarnation > before, "the replica did not restart");
         write(&nodes[2], "/v1/data/gcounter/k", r#"{"increment":1}"#)?;
         settle(&all(&nodes), PATIENCE)?;
         for node in &nodes {
@@ -415,7 +420,7 @@ fn the_doctors_advice_fixes_a_quorum_queue_with_a_finite_delivery_limit() -> Res
     nodes.into_iter().try_for_each(Node::leave)
 }
 
-/// Declares a cluster's `anyone` queue as a quorum queue with this delivery limit.
+/// Declares a cluster's `anyone` queue as a quorum queue with the given delivery limit.
 fn declare_anyone_queue(name: &str, delivery_limit: Option<i64>) -> Result<()> {
     let mut arguments = FieldTable::default();
     arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));

@@ -1,5 +1,5 @@
-//! The broker is restarted while clients write, or loses its disk. In a file of its own, so that no other test meets a broker
-//! that is away.
+//! Tests broker restarts under load, loss of the broker's disk, and memory alarms. It is a separate
+//! binary, so that its broker outages affect no other test.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -14,10 +14,10 @@ use dayfly_tests::control::control;
 use dayfly_tests::node::{Node, fresh_cluster, settle};
 use serde_json::Value;
 
-/// How long things may take to settle on a busy machine.
+/// Maximum time for the cluster to converge, generous enough for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// Only one test at a time has the broker.
+/// Serializes the tests, since each one disrupts the shared broker.
 static BROKER: Mutex<()> = Mutex::new(());
 
 #[test]
@@ -69,18 +69,20 @@ fn run(test: impl FnOnce() -> Result<()>) {
     }
 }
 
-/// Takes all queues, exchanges and messages from the broker, and its log with them.
+/// Resets the broker, deleting all queues, exchanges and messages, including the broker log.
 fn lose_disk() -> Result<()> {
     ["stop_app", "reset", "start_app"].into_iter().try_for_each(|command| control(&[command]).map(drop))
 }
 
-/// A key that is not written after the loss: an increment would bring its writer's whole total into the new log.
+/// A counter that is never written after the broker loses its log, since an increment would copy
+/// its writer's whole total into the new log.
 const UNTOUCHED: &str = "/v1/data/gcounter/untouched";
 
-/// Kills the nodes once they have nothing left to do for the log, and starts one that has only the log.
+/// Waits until the log has a snapshot, kills `nodes`, and starts a node that can bootstrap only
+/// from the log.
 fn outlive<const N: usize>(cluster: &str, nodes: [Node; N]) -> Result<Node> {
     for node in &nodes {
-        await_that("the log is filled", || node.status().map(|it| it.log.snapshot > 0 && !it.log.checking))?;
+        await_that("the log has a snapshot", || node.status().map(|it| it.log.snapshot > 0 && !it.log.checking))?;
     }
     nodes.into_iter().try_for_each(Node::kill)?;
     let late = Node::start(cluster, "late", &["--log"])?;
@@ -96,14 +98,15 @@ fn lost_disk() -> Result<()> {
     ensure!(increment(&nodes[0])? == 200);
     nodes[0].client()?.send("POST", UNTOUCHED, &[], br#"{"increment":7}"#)?.value()?;
     settle(&[&nodes[0], &nodes[1]], PATIENCE)?;
-    // Frozen, it has not seen what its inbox holds when that is lost.
+    // Freeze the node, so that its inbox holds an unread write when the disk is lost.
     nodes[1].freeze()?;
     ensure!(increment(&nodes[0])? == 200);
     lose_disk()?;
     nodes[1].thaw()?;
     nodes.iter().try_for_each(Node::await_ready)?;
     for node in &nodes {
-        // A link may still turn out to be dead when this comes: then it is applied, and sent again.
+        // The node may only now notice that its broker connection is dead. The write is then
+        // applied, reported as unconfirmed, and resent.
         let answer = post(node)?;
         let told = String::from_utf8_lossy(&answer.body);
         ensure!(answer.status == 200 || told.contains("unconfirmed"), "{}: {} {told}", node.name(), answer.status);
@@ -124,7 +127,7 @@ fn lost_disk_and_newcomer() -> Result<()> {
     old.client()?.send("POST", UNTOUCHED, &[], br#"{"increment":7}"#)?.value()?;
     old.freeze()?;
     lose_disk()?;
-    let newcomer = Node::start(&cluster, "newcomer", &["--log"])?;
+    let newcomer = Node::start(&cluster, "joiner", &["--log"])?;
     newcomer.await_ready()?;
     ensure!(increment(&newcomer)? == 200);
     old.thaw()?;
@@ -135,14 +138,14 @@ fn lost_disk_and_newcomer() -> Result<()> {
 }
 
 fn new_log_and_folder() -> Result<()> {
-    let cluster = fresh_cluster("folder");
+    let cluster = fresh_cluster("datadir");
     let folder = ScratchPath::new("data");
-    let data = folder.to_str().context("the folder is UTF-8")?;
+    let data = folder.to_str().context("the path is not UTF-8")?;
     let old = Node::start(&cluster, "old", &["--data", data])?;
     old.await_ready()?;
     old.client()?.send("POST", UNTOUCHED, &[], br#"{"increment":7}"#)?.value()?;
     old.leave()?;
-    let newcomer = Node::start(&cluster, "newcomer", &["--log"])?;
+    let newcomer = Node::start(&cluster, "joiner", &["--log"])?;
     newcomer.await_ready()?;
     ensure!(increment(&newcomer)? == 200);
     let old = Node::start(&cluster, "old", &["--log", "--data", data])?;
@@ -153,7 +156,7 @@ fn new_log_and_folder() -> Result<()> {
     late.leave()
 }
 
-/// A broker that takes no messages since it is short of memory; it has enough again when this is dropped.
+/// A broker memory alarm, which blocks publishing until this guard is dropped.
 struct Alarm;
 
 impl Alarm {
@@ -166,7 +169,7 @@ impl Alarm {
 
 impl Drop for Alarm {
     fn drop(&mut self) {
-        control(&["set_vm_memory_high_watermark", "0.4"]).expect("the broker can be given its memory back");
+        control(&["set_vm_memory_high_watermark", "0.4"]).expect("cannot clear the memory alarm");
     }
 }
 
@@ -183,13 +186,14 @@ fn alarm() -> Result<()> {
         let answer = post(&nodes[0])?;
         let told = String::from_utf8_lossy(&answer.body).into_owned();
         ensure!(answer.status == 503 && told.contains("unconfirmed"), "{} {told}", answer.status);
-        ensure!(began.elapsed() < Duration::from_secs(20), "a write is answered after {:?}", began.elapsed());
+        ensure!(began.elapsed() < Duration::from_secs(20), "the response to a write took {:?}", began.elapsed());
     }
     ensure!(nodes[0].client()?.get("/v1/data/gcounter/k")?.value()? == 3);
     let ready = nodes[0].client()?.get("/readyz")?;
     let told = String::from_utf8_lossy(&ready.body).into_owned();
     ensure!(ready.status == 503 && told.contains("blocked") && told.contains("memory"), "{} {told}", ready.status);
-    // Who comes now cannot ask anybody for the database, and must not take itself for the first.
+    // A node that starts during the alarm cannot send a bootstrap request, and must not assume that
+    // it is the first replica.
     let late = Node::start(&cluster, "late", &[])?;
     drop(alarm);
 
@@ -215,14 +219,14 @@ fn outage_before_the_end() -> Result<()> {
         control(&["stop_app"])?;
         let answer = post(&first)?;
         ensure!(answer.status == if confirm == "local" { 200 } else { 503 }, "{}", answer.status);
-        // Long enough that the pauses between its attempts are long.
+        // Wait until the reconnection backoff has grown long.
         thread::sleep(Duration::from_secs(8));
         control(&["start_app"])?;
         first.leave()?;
         other.await_ready()?;
         let until = Instant::now() + PATIENCE;
         while other.client()?.get("/v1/data/gcounter/k")?.status != 200 {
-            ensure!(Instant::now() < until, "what was written with --confirm {confirm} was left behind");
+            ensure!(Instant::now() < until, "the write with --confirm {confirm} was never published");
             thread::sleep(Duration::from_millis(50));
         }
         other.leave()?;
@@ -230,14 +234,15 @@ fn outage_before_the_end() -> Result<()> {
     Ok(())
 }
 
-/// The write is in the queue `combiner` and nowhere else while the broker is away.
+/// Checks that a write survives an outage during which it exists only in the `combiner` queue.
 fn long_outage() -> Result<()> {
     let cluster = fresh_cluster("long-outage");
     let start = |name| {
         let node = Node::start(&cluster, name, &["--combine-above", "2", "--retention", "5"])?;
         node.await_ready().map(|()| node)
     };
-    // The broker's single active consumer is the one that consumed first.
+    // The first node is the combiner, because the broker's single active consumer is the first to
+    // subscribe.
     let (combiner, writer, reader) = (start("a")?, start("b")?, start("c")?);
     ensure!(increment(&writer)? == 200);
     settle(&[&combiner, &writer, &reader], PATIENCE)?;
@@ -281,7 +286,7 @@ fn restart() -> Result<()> {
         await_more_writes()?;
         control(&["stop_app"])?;
         thread::sleep(Duration::from_secs(3));
-        // It is read while the broker is away.
+        // Reads must succeed while the broker is down.
         let answer = nodes[0].client()?.get("/v1/data/gcounter/k")?;
         ensure!(answer.status == 200, "a read without a broker: {}", answer.status);
         control(&["start_app"])?;
@@ -303,14 +308,15 @@ fn restart() -> Result<()> {
     settle(&nodes.iter().collect::<Vec<_>>(), PATIENCE)?;
     for node in &nodes {
         let body: Value = serde_json::from_slice(&node.client()?.get("/v1/data/gcounter/k")?.body)?;
-        // No replica was killed, so what was applied and not confirmed has been sent again.
+        // No replica was killed, so every unconfirmed write has been resent.
         ensure!(body["value"] == confirmed + unconfirmed, "{body} of {confirmed} confirmed and {unconfirmed} others");
     }
     ensure!(confirmed > 100, "only {confirmed} writes were confirmed");
     nodes.into_iter().try_for_each(Node::leave)
 }
 
-/// Writes until it is told to end; gives how many writes were confirmed, and how many were applied and not confirmed.
+/// Sends increments until `stop` is set. Returns the numbers of confirmed and of unconfirmed
+/// writes.
 fn increments(node: &Node, ends: &AtomicBool) -> Result<(u64, u64)> {
     let (mut confirmed, mut unconfirmed) = (0, 0);
     while !ends.load(Ordering::Relaxed) {

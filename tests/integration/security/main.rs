@@ -1,4 +1,4 @@
-//! What docs/guides/security.md promises, on the real programs and a real RabbitMQ.
+//! Tests the guarantees of `docs/guides/security.md` with the real binaries and RabbitMQ.
 
 mod sealing;
 mod secrets;
@@ -11,26 +11,26 @@ use dayfly_conformance::http::Answer;
 use dayfly_tests::client::Client;
 use dayfly_tests::process::program_file;
 
-/// Runs the program with these words as its arguments, for a minute at most.
+/// Runs `dayfly` with whitespace-separated arguments and a one-minute timeout.
 fn run(words: &str) -> Result<Output> {
     Ok(Command::new("timeout").arg("60").arg(program_file()?).args(words.split_whitespace()).output()?)
 }
 
-/// What a command prints that succeeds.
+/// Runs `dayfly`, checks that it succeeds, and returns its trimmed stdout.
 fn printed(words: &str) -> Result<String> {
     let output = run(words)?;
     ensure!(output.status.success(), "{words}: {output:?}");
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())
 }
 
-/// What a command says on stderr that ends with 1.
+/// Runs `dayfly`, checks that it exits with code 1, and returns its stderr.
 fn refusal(words: &str) -> Result<String> {
     let output = run(words)?;
     ensure!(output.status.code() == Some(1), "{words}: {output:?}");
     Ok(String::from_utf8(output.stderr)?)
 }
 
-/// Sends `METHOD TARGET BODY`.
+/// Sends `request`, which has the form `METHOD TARGET BODY`.
 fn ask(url: &str, request: &str, headers: &[(&str, &str)]) -> Result<Answer> {
     let mut parts = request.splitn(3, ' ');
     let [method, target, body] = [(); 3].map(|()| parts.next().unwrap_or_default());
@@ -38,7 +38,7 @@ fn ask(url: &str, request: &str, headers: &[(&str, &str)]) -> Result<Answer> {
     Client::new(url)?.send(method, target, &headers, body.as_bytes())
 }
 
-/// The same, where the answer must have this status, and this text in its body.
+/// Sends `request`, and checks that the response has `status` and that its body contains `text`.
 fn expect(url: &str, request: &str, headers: &[(&str, &str)], status: u16, text: &str) -> Result<Answer> {
     let answer = ask(url, request, headers)?;
     let body = String::from_utf8_lossy(&answer.body);

@@ -1,4 +1,5 @@
-//! Cluster keys: what the broker and the disks hold, rotation, and replicas that lack a key.
+//! Tests cluster keys: encryption of the broker log and checkpoints, key rotation, and replicas
+//! that lack a key.
 
 use std::path::Path;
 use std::{env, fs};
@@ -64,7 +65,7 @@ fn all_hosts_form_a_sealed_cluster_whose_log_shows_no_data() -> Result<()> {
         expect(url, WRITE, &[], 200, NAME)?;
     }
     [node.url(), application.url()].into_iter().try_for_each(|url| await_value(url, 3))?;
-    await_that("the function has all", || Ok(function.get(&path)?.value()? == 3))?;
+    await_that("the function has all writes", || Ok(function.get(&path)?.value()? == 3))?;
     let log = log_of(&cluster)?;
     ensure!(!log.is_empty() && !shows_name(&log));
     Ok(())
@@ -92,7 +93,7 @@ fn keys_are_introduced_and_rotated_without_a_stop() -> Result<()> {
         }
     }
     running.kill()?;
-    ensure!(shows_name(&log_of(&cluster)?), "what was written without a key stays until the broker drops it");
+    ensure!(shows_name(&log_of(&cluster)?), "data written without a key should remain until the broker drops it");
     let stranger = format!("node --listen 127.0.0.1:0 --broker {} --cluster {cluster} --log-mib 16", broker_url()?);
     let said = refusal(&format!("{stranger} --cluster-keys {NEW}x"))?;
     ensure!(said.contains("the broker log is encrypted with a key"), "{said}");
@@ -106,8 +107,8 @@ fn a_newcomer_with_another_key_says_so_and_takes_no_write() -> Result<()> {
     for [theirs, own] in [[OLD, NEW], [OLD, "none"], ["none", OLD]] {
         let cluster = fresh_cluster("other_key");
         let _member = node(&cluster, "member", theirs, &[])?;
-        let newcomer = Node::start(&cluster, "newcomer", &["--cluster-keys", own])?;
-        await_that("it finds out", || Ok(ask(newcomer.url(), READ, &[])?.status == 503))?;
+        let newcomer = Node::start(&cluster, "joiner", &["--cluster-keys", own])?;
+        await_that("the new replica detects the key mismatch", || Ok(ask(newcomer.url(), READ, &[])?.status == 503))?;
         expect(newcomer.url(), WRITE, &[], 503, "wrong_key")?;
         expect(newcomer.url(), "GET /readyz", &[], 503, "not_complete")?;
     }
@@ -145,7 +146,7 @@ fn a_store_of_spin_is_sealed_again_and_refused_without_its_key() -> Result<()> {
     ensure!(shows_name(&contents(&state.state())?));
     let sealing = start(&format!("{NEW},none"))?;
     await_value(sealing.url(), 1)?;
-    // Files come and go meanwhile.
+    // Ignore read errors, since the application creates and deletes files concurrently.
     await_that("the store is sealed", || Ok(contents(&state.state()).is_ok_and(|all| !shows_name(&all))))?;
     expect(sealing.url(), WRITE, &[], 200, NAME)?;
     sealing.kill()?;
@@ -171,11 +172,11 @@ fn spin_reaches_the_broker_by_tls_if_it_trusts_the_certificate() -> Result<()> {
     };
     expect(start("")?.url(), READ, &[], 503, "UnknownIssuer")?;
     let (node, application) = (node(&cluster, "a", "none", &[])?, start(&authority)?);
-    // Of several records, both ways.
+    // Send a value that spans several TLS records, in both directions.
     for (letter, writer, reader) in [("a", node.url(), application.url()), ("b", application.url(), node.url())] {
         let (path, value) = (format!("/v1/data/lwwregister/{letter}"), letter.repeat(60_000));
         expect(writer, &format!("POST {path} {}", json!({"set": value})), &[], 200, "")?;
-        await_that("it arrives", || Ok(ask(reader, &format!("GET {path}"), &[])?.json()?["value"] == value))?;
+        await_that("the value arrives", || Ok(ask(reader, &format!("GET {path}"), &[])?.json()?["value"] == value))?;
     }
     Ok(())
 }

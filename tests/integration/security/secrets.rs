@@ -1,4 +1,4 @@
-//! What the program prints: warnings where there are no keys, and never a secret.
+//! Tests that `dayfly` warns when token keys are missing and never prints a secret.
 
 use std::fs::{self, File};
 use std::process::Command;
@@ -11,7 +11,7 @@ use dayfly_tests::process::{Process, program_file};
 
 use crate::{ask, printed, run};
 
-/// An address for documentation (RFC 5737), on which nothing is opened.
+/// Listens on a documentation address (RFC 5737), so that no port is actually opened.
 const BEYOND_LOOPBACK: &str = "--listen 192.0.2.1:8080";
 
 #[test]
@@ -48,7 +48,7 @@ fn no_command_prints_a_secret_whether_it_is_well_formed_or_not() -> Result<()> {
             format!("status --url http://127.0.0.1:{nobody}/?ticket={secret}"),
         ] {
             let output = run(&command)?;
-            ensure!(output.stdout.len() + output.stderr.len() > 0, "{command} says nothing");
+            ensure!(output.stdout.len() + output.stderr.len() > 0, "{command} printed nothing");
             ensure!(!format!("{output:?}").contains(&telling), "{command}: {output:?}");
         }
     }

@@ -1,4 +1,4 @@
-//! Access tokens: the same rules on every host.
+//! Tests that every host enforces the same access token rules.
 
 use anyhow::{Context, Result, ensure};
 use dayfly_test_support::poll::await_that;
@@ -15,11 +15,11 @@ const DELETE: &str = "DELETE /v1/data/gcounter/anna-cart";
 const EVENTS: (&str, &str) = ("accept", "text/event-stream");
 const SHOP: &str = "https://shop.example";
 
-/// Two keys, as during a rotation.
+/// An HMAC key and an Ed25519 key that are both accepted, as during a rotation.
 struct Keys {
     secret: String,
     private: String,
-    /// What replicas are given.
+    /// The value of `token-keys`: the HMAC secret and the Ed25519 public key.
     setting: String,
 }
 
@@ -139,7 +139,8 @@ fn only_admins_define_views_and_triggers(url: &str, keys: &Keys) -> Result<()> {
     expect(url, READ, &[reader], 403, "lacks the right read").map(drop)
 }
 
-/// The client gives up long before these waits would end by themselves.
+/// Checks that streams and long polls stop when their token expires. Otherwise the client would
+/// time out long before they finish.
 fn waits_end_with_their_token(url: &str, keys: &Keys) -> Result<()> {
     for flags in ["--may watch --for 1h", "--may watch,write --for 1m"] {
         expect(url, &format!("{READ}?ticket={}", token(&keys.secret, flags)?), &[EVENTS], 401, "a ticket must")?;
@@ -204,7 +205,7 @@ fn an_origin_opens_nothing(url: &str) -> Result<()> {
     ensure!(permission.header("access-control-allow-headers") == Some("authorization"));
     expect(url, "OPTIONS /v1/keys", &[], 405, "bad_method")?;
     let refused = expect(url, WRITE, &preflight[..1], 401, "no_token")?;
-    ensure!(refused.header("access-control-allow-origin") == Some(SHOP), "the page can read why");
+    ensure!(refused.header("access-control-allow-origin") == Some(SHOP), "a browser must be able to read the error");
     Ok(())
 }
 

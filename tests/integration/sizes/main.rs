@@ -1,7 +1,7 @@
-//! What entries cost, in memory and on the wire: counts that are the same on each run, compared with
-//! `golden/sizes.toml`, and with the goals that stand here.
+//! Measures the size of entries in memory and on the wire. The results are deterministic, and are
+//! compared with `tests/fixtures/golden/sizes.toml` and with the targets in this file.
 //!
-//! `cargo xtask test --bless` writes the file anew.
+//! `cargo xtask test --bless` regenerates the golden file.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell as Slot;
@@ -19,20 +19,21 @@ thread_local! {
     static HELD: Slot<usize> = const { Slot::new(0) };
 }
 
-/// The system's allocator, which counts what each thread holds, as asked for.
+/// Wraps the system allocator to count the bytes that each thread has requested and not yet freed.
 struct Counting;
 
-// SAFETY: every call goes to the system's allocator unchanged; counting touches nothing but a number of the thread.
+// SAFETY: every call is forwarded unchanged to the system allocator, and counting only touches a
+// thread-local integer.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         HELD.set(HELD.get().wrapping_add(layout.size()));
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         HELD.set(HELD.get().wrapping_sub(layout.size()));
-        // SAFETY: as the caller promises.
+        // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
         unsafe { System.dealloc(block, layout) }
     }
 }
@@ -43,8 +44,8 @@ static ALLOCATOR: Counting = Counting;
 const ENTRIES: u64 = 100_000;
 const FRAME_BYTES: usize = 64 * 1024;
 
-/// A store with one orset of [`ENTRIES`] elements, and what it holds on the heap. Elements come in no order and have 16
-/// characters, which makes 18 bytes of JSON.
+/// Builds a store with one `orset` of [`ENTRIES`] elements, and returns it with its heap size.
+/// Elements are inserted in random order and take 18 bytes of JSON each.
 fn orset(writers: u64) -> (Store, usize) {
     let before = HELD.get();
     let mut store = Store::new();
@@ -58,7 +59,7 @@ fn orset(writers: u64) -> (Store, usize) {
     (store, held)
 }
 
-/// Bytes of the state in chunks of a frame's size.
+/// Returns the encoded size of the state, split into frame-sized chunks.
 fn wire_bytes(store: &Store) -> usize {
     store.walk_down(Range::ALL, None, FRAME_BYTES).map(|piece| piece.chunk.encode().len()).sum()
 }
@@ -80,10 +81,12 @@ fn entries_cost_what_they_cost() {
     compare(&counts);
 }
 
-/// What a store says of itself, from counts, is near enough to refuse writes by, whatever it holds most of.
+/// The store's size estimate enforces its size limit, so it must be within 30 % of real heap use
+/// for any shape of data.
 #[test]
 fn a_store_knows_about_how_large_it_is() {
-    // Elements; elements of as many writers as is likely; writers and no more; keys; long values.
+    // The shapes are: many elements, many elements from many writers, one writer per element, many
+    // keys, and long values.
     let shapes: [(&str, u64, &str, u64); 5] = [
         ("orset", 100_000, "one", 1),
         ("orset", 100_000, "one", 1_024),
@@ -106,7 +109,7 @@ fn a_store_knows_about_how_large_it_is() {
         }
         let (said, real) = (store.bytes() as f64, HELD.get().wrapping_sub(before) as f64);
         let off = (said / real - 1.0).abs();
-        assert!(off < 0.3, "{type_name} {keys} {writers}: the store says {said} bytes and holds {real}");
+        assert!(off < 0.3, "{type_name} {keys} {writers}: the store estimates {said} bytes but uses {real}");
     }
 }
 
@@ -129,6 +132,6 @@ fn compare(counts: &BTreeMap<String, u64>) {
     let expected: BTreeMap<String, u64> = toml::from_str(&expected).expect("the golden file is TOML of numbers");
     assert_eq!(
         *counts, expected,
-        "the counts differ from tests/fixtures/golden/sizes.toml; if that is meant, bless them"
+        "the counts differ from tests/fixtures/golden/sizes.toml; if this is intended, run `cargo xtask test --bless`"
     );
 }

@@ -1,7 +1,8 @@
-//! Whatever a response from Spin acknowledges or reveals is in the key-value store by then.
+//! Tests that the Spin host saves every write to the key-value store before a response acknowledges
+//! or reveals it.
 //!
-//! Each test runs on the emulator, which drops instances as Spin 4.0 does, and on the real Spin if
-//! `DAYFLY_SPIN` names one.
+//! Each test runs on the emulator, which drops instances as Spin 4.0 does, and also on real Spin if
+//! `DAYFLY_SPIN` is set.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -69,7 +70,8 @@ fn a_confirmed_write_is_stored_with_the_earlier_writes_of_an_inherited_writer() 
         await_that("the node knows the instance", || has_member(&node.client()?.get("/v1/members")?, "spin", "awake"))?;
         post(&node, ADS, &json!({"add": ["kiwi"]}))?;
         node.leave()?;
-        // The node hands its writer over as it leaves. Reading the members stores nothing.
+        // A leaving node hands its writer id over to the instance. Listing members does not trigger
+        // a save.
         await_that("the node has left", || has_member(&application.get("/v1/members")?, "native", "gone"))?;
         let written = application.post(ADS, &json!({"add": ["lime"]}))?;
         ensure!(written.value()? == json!(["kiwi", "lime"]));
@@ -84,7 +86,7 @@ fn a_confirmed_write_is_stored_with_the_earlier_writes_of_an_inherited_writer() 
 fn writes_of_peers_are_stored_before_a_read_reveals_them() -> Result<()> {
     on_each_platform(|deployment| {
         let node = deployment.node()?;
-        // More than a delta holds, so the bootstrap is stored as a checkpoint.
+        // Write more than fits in a delta, so that the bootstrapped state is saved as a checkpoint.
         let value = json!("x".repeat(50_000));
         let registers = (0..10).map(|number| format!("/v1/data/lwwregister/{number}"));
         registers.clone().try_for_each(|path| post(&node, &path, &json!({"set": value})).map(drop))?;
@@ -121,7 +123,7 @@ fn a_write_of_a_peer_is_stored_before_a_stream_reveals_it() -> Result<()> {
     })
 }
 
-/// Only on the emulator, whose store can be made to fail by moving its directory.
+/// Runs only on the emulator, whose store can be made to fail by moving its directory.
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn while_the_store_fails_no_read_reveals_an_unstored_write() -> Result<()> {
@@ -148,7 +150,7 @@ fn while_the_store_fails_no_read_reveals_an_unstored_write() -> Result<()> {
     Ok(())
 }
 
-/// One application's cluster and key-value store.
+/// The platform, cluster name and key-value store of one application.
 struct Deployment {
     platform: Platform,
     cluster: String,
@@ -160,7 +162,7 @@ impl Deployment {
         Ok(Self { platform, cluster: fresh_cluster("spin"), state: StateFolder::new()? })
     }
 
-    /// Starts the application, whose instances are replaced after so many requests.
+    /// Starts the application, with instances that are recycled after `requests` requests.
     fn start(&self, requests: &str) -> Result<Application> {
         let arguments = self.platform.recycling_after(requests);
         Application::start_in_cluster(self.platform, &self.cluster, &self.state, &[], &arguments)
@@ -172,8 +174,8 @@ impl Deployment {
         Ok(node)
     }
 
-    /// Kills the application and restarts it without a broker. It then has nothing but the store:
-    /// no peer repairs it, and no trigger fires again.
+    /// Kills the application and restarts it without a broker. It then depends on the key-value
+    /// store alone, since no peer can repair it and no trigger fires again.
     fn recover(&self, application: Application) -> Result<Application> {
         application.kill()?;
         let line = line_to_broker()?;
@@ -190,7 +192,8 @@ fn on_each_platform(test: impl Fn(&Deployment) -> Result<()>) -> Result<()> {
     platforms.try_for_each(|platform| test(&Deployment::new(platform)?).with_context(|| format!("on {platform:?}")))
 }
 
-/// Has a trigger remove `kiwi` from the ads, in four requests. Returns the read that revealed it.
+/// Uses four requests to make a trigger remove `kiwi` from the set of ads. Returns the read that
+/// revealed the trigger's write.
 fn fire_trigger(application: &Application) -> Result<Answer> {
     application.post(ADS, &json!({"add": ["kiwi", "lime"]}))?.value()?;
     let trigger = json!({

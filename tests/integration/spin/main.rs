@@ -1,5 +1,5 @@
-//! The packaged application for Spin, over a real RabbitMQ: its instances come and go, several at a time, and what was
-//! written stays.
+//! Tests the packaged Spin application against a real RabbitMQ. Writes must survive while instances
+//! start and stop, several at a time.
 
 mod durability;
 
@@ -26,16 +26,16 @@ fn start(cluster: &str, state: &StateFolder, variables: &[(&str, &str)]) -> Resu
     Application::start(Platform::Ours, cluster, state, variables)
 }
 
-/// The same where instances are kept otherwise than is usual.
+/// Starts an application with extra emulator flags that control instance recycling.
 fn start_kept(cluster: &str, state: &StateFolder, arguments: &[&str]) -> Result<Application> {
     Application::start_in_cluster(Platform::Ours, cluster, state, &[], arguments)
 }
 
-/// The variables of an application that reaches the broker by a line, to which they may be added.
+/// Returns the Spin variables that route an application's broker connection through the proxy.
 fn by_line(line: &Line) -> Result<[(&'static str, String); 2]> {
     let url = broker_url()?;
     let broker = url.replace(&broker_address(&url)?, &line.address().to_string());
-    ensure!(broker != url, "the tests' broker is named otherwise than by its address: {url}");
+    ensure!(broker != url, "the test broker's URL does not contain its address: {url}");
     Ok([("broker", broker), ("broker_address", line.address().to_string())])
 }
 
@@ -44,20 +44,20 @@ fn line_to_broker() -> Result<Line> {
 }
 
 fn replica(answer: &Answer) -> Result<String> {
-    Ok(answer.header("dayfly-replica").context("an answer without its replica")?.to_owned())
+    Ok(answer.header("dayfly-replica").context("the response has no dayfly-replica header")?.to_owned())
 }
 
 fn add(application: &Application, element: &str) -> Result<Answer> {
     application.post("/v1/data/orset/k", &json!({"add": [element]}))
 }
 
-/// The inboxes of a cluster's replicas.
+/// Returns the names of the cluster's inbox queues.
 fn inboxes(cluster: &str) -> Result<Vec<String>> {
     let prefix = format!("dayfly.{cluster}.node.");
     Ok(queues()?.into_iter().filter(|name| name.starts_with(&prefix)).collect())
 }
 
-/// Lingers with all until they and the nodes agree; gives the root.
+/// Keeps the applications awake until they and `nodes` converge, and returns the state digest.
 fn settle(applications: &[&Application], nodes: &[&Node]) -> Result<String> {
     let until = Instant::now() + TIMEOUT;
     loop {
@@ -123,7 +123,7 @@ fn pages_on_the_web_are_kept_out_of_an_application_on_this_machine() -> Result<(
             headers.iter().map(|(name, value)| ((*name).to_owned(), value.as_bytes().to_vec())).collect();
         application.client()?.send(method, "/v1/data/gcounter/n", &headers, br#"{"increment":1}"#)
     };
-    // As a page of anybody's sends a `Blob`.
+    // A simple cross-origin request, which any web page can send without a preflight.
     let refused = ask("POST", &[("origin", "https://evil.example"), ("content-type", "text/plain")])?;
     ensure!(refused.status == 403 && refused.header("access-control-allow-origin").is_none(), "{refused:?}");
     ensure!(String::from_utf8_lossy(&refused.body).contains("allow_origin"), "{refused:?}");
@@ -204,14 +204,14 @@ fn what_was_written_survives_all_instances_and_the_platform() -> Result<()> {
 
     application.post("/v1/data/pncounter/n", &json!({"decrement": 1}))?.value()?;
     application.post("/v1/data/orset/k", &json!({"remove": ["a1"]}))?.value()?;
-    // Nothing can be stored any more after this, and no other replica is alive.
+    // After this kill no replica is alive, and nothing more can be saved.
     application.kill()?;
     let application = start(&cluster, &state, &[])?;
     let read = application.get("/v1/data/orset/k")?;
     ensure!(read.value()?.as_array().context("a set")?.len() == 28, "{read:?}");
     ensure!(application.get("/v1/data/pncounter/n")?.value()? == json!(59));
 
-    // Another application of the cluster has another key-value store: what it knows it has from a peer.
+    // A second application has a separate key-value store, so it can only get the data from a peer.
     let other_state = StateFolder::new()?;
     let other = start(&cluster, &other_state, &[])?;
     settle(&[&application, &other], &[])?;
@@ -227,7 +227,7 @@ fn many_requests_at_once_are_answered_by_several_replicas_and_none_is_lost() -> 
     const REQUESTS: usize = 20;
     let cluster = fresh_cluster("spin");
     let state = StateFolder::new()?;
-    // Few at a time and few in all, so that instances come and go meanwhile.
+    // Use low per-instance limits, so that instances are recycled during the test.
     let application = start_kept(&cluster, &state, &["--max-concurrent", "4", "--max-requests", "50"])?;
     let replicas: BTreeSet<String> = thread::scope(|scope| -> Result<_> {
         let increment = || -> Result<Vec<String>> {
@@ -243,11 +243,9 @@ fn many_requests_at_once_are_answered_by_several_replicas_and_none_is_lost() -> 
             clients.into_iter().map(|client| client.join().expect("no client panics")).collect::<Result<_>>()?;
         Ok(answered.into_iter().flatten().collect())
     })?;
-    ensure!(replicas.len() >= 2, "one replica answered all: {replicas:?}");
+    ensure!(replicas.len() >= 2, "one replica handled all requests: {replicas:?}");
     let all = json!(CLIENTS * REQUESTS);
-    await_that("the replicas that live agree on the sum", || {
-        Ok(application.get("/v1/data/gcounter/n")?.value()? == all)
-    })?;
+    await_that("the live replicas agree on the sum", || Ok(application.get("/v1/data/gcounter/n")?.value()? == all))?;
     application.evict()?;
     let sum = application.get("/v1/data/gcounter/n")?.value()?;
     ensure!(sum == all, "{sum} is stored in place of {all}");
@@ -265,10 +263,10 @@ fn a_linger_request_keeps_one_instance_and_without_it_each_ends() -> Result<()> 
     ensure!(replicas.len() == 1 && lines.len() >= 4, "{lines:?}");
     let last = lines.last().context("a line")?;
     ensure!(last["complete"] == true && last["connected"] == true && last["root"].is_string(), "{last}");
-    // Five times as long as an instance without a request is kept.
+    // Only one instance started, although the linger lasted five times the idle timeout.
     ensure!(application.stats()?["started"] == 1, "{}", application.stats()?);
     let answer = application.get("/v1/status")?;
-    ensure!(replicas.contains(replica(&answer)?.as_str()), "another one than {replicas:?}: {answer:?}");
+    ensure!(replicas.contains(replica(&answer)?.as_str()), "expected a response from {replicas:?}: {answer:?}");
 
     await_that("the instance is dropped", || Ok(application.stats()?["instances"] == 0))?;
     let answer = application.get("/v1/status")?;
@@ -312,7 +310,8 @@ fn without_the_broker_reads_are_answered_and_writes_as_far_as_was_asked_for() ->
     let answer = add(&by_both, "unconfirmed")?;
     ensure!(answer.status == 503 && answer.code()? == "unconfirmed", "{answer:?}");
     replica(&answer)?;
-    // It is applied where it was made, as the answer says, and so it is after the end of all instances.
+    // An unconfirmed write is applied and stored locally, so it survives the eviction of all
+    // instances.
     for application in [&by_both, &by_store] {
         application.evict()?;
     }
@@ -387,8 +386,8 @@ fn a_wrong_setting_is_told_by_the_name_of_its_variable() -> Result<()> {
         let answer = application.get("/v1/status")?;
         let told = String::from_utf8_lossy(&answer.body).into_owned();
         ensure!(answer.status == 503 && answer.code()? == "no_replica", "{wrong:?}: {} {told}", answer.status);
-        ensure!(parts.iter().all(|part| told.contains(part)), "{wrong:?} is told as {told}, without one of {parts:?}");
-        ensure!(!told.contains(":guest@") && !told.contains(":wrong@"), "a password is told: {told}");
+        ensure!(parts.iter().all(|part| told.contains(part)), "the error for {wrong:?} lacks one of {parts:?}: {told}");
+        ensure!(!told.contains(":guest@") && !told.contains(":wrong@"), "the error leaks a password: {told}");
         application.kill()?;
     }
     Ok(())
@@ -404,7 +403,7 @@ fn a_log_that_is_turned_on_later_gets_what_the_store_has() -> Result<()> {
     application.kill()?;
     let application = start(&cluster, &state, &[("log_mib", "16")])?;
     application.begin_linger(60)?;
-    await_that("the log is filled", || application.status().map(|it| it.log.written > 0 && !it.log.checking))?;
+    await_that("the log has a snapshot", || application.status().map(|it| it.log.written > 0 && !it.log.checking))?;
     application.kill()?;
     let node = Node::start(&cluster, "late", &["--log-mib", "16", "--store-mib", "2"])?;
     node.await_ready()?;
@@ -417,20 +416,21 @@ fn a_log_that_is_turned_on_later_gets_what_the_store_has() -> Result<()> {
 fn no_inbox_of_an_instance_outlives_it_for_long() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let states = [StateFolder::new()?, StateFolder::new()?];
-    // An instance that is idle ends in good order, however the platform drops it.
+    // An idle instance shuts down gracefully, whether or not the platform drops background work.
     for (state, arguments) in states.iter().zip([&[][..], &["--drop-background-work"]]) {
         let application = start_kept(&cluster, state, arguments)?;
         add(&application, "x")?.value()?;
-        // On a busy machine there may be a second instance.
+        // Accept any number of inboxes, since a busy machine may start a second instance.
         await_that("there is an inbox", || {
-            // Looking takes a while, in which it is not to become idle.
+            // Listing queues is slow, so keep the instance from becoming idle meanwhile.
             application.begin_linger(15)?;
             Ok(!inboxes(&cluster)?.is_empty())
         })?;
         await_that("the inbox of an idle instance is gone", || Ok(inboxes(&cluster)?.is_empty()))?;
         application.kill()?;
     }
-    // One that is dropped without notice leaves its inbox, for as long as the retention.
+    // An instance that is dropped without notice leaves its inbox behind until the retention
+    // expires.
     let state = StateFolder::new()?;
     let application = start(&cluster, &state, &[("retention", "10")])?;
     add(&application, "y")?.value()?;
@@ -463,7 +463,7 @@ fn the_manifest_passes_on_what_it_declares_and_is_of_this_component() -> Result<
         ensure!(passed_on.keys().all(|name| name == "component_hash" || declared.contains_key(name)), "{passed_on:?}");
         let replica = component["dependencies"]["dayfly:replica@0.1.0"]["path"].as_str().context("a file")?;
         let own = dayfly_embed::COMPONENT;
-        ensure!(fs::read(folder.join(replica))? == own, "{replica} is another component than the others run");
+        ensure!(fs::read(folder.join(replica))? == own, "{replica} differs from the embedded component");
 
         let kubernetes = fs::read_to_string(folder.join("spinapp.yaml"))?;
         let variables = kubernetes.split("\n  variables:\n").nth(1).context("variables of the SpinApp")?;

@@ -1,6 +1,8 @@
-//! The platform itself, with a guest that is nothing but a life: what it does follows from the method of a request.
+//! Tests the Spin emulator's instance management, using a minimal guest whose behavior depends on
+//! the request method.
 //!
-//! What it answers is the status 200 and how many requests its instance has had, which tells the instances apart.
+//! The guest's response status is 200 plus the number of requests that its instance has received,
+//! which shows whether an instance was reused.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,7 +19,7 @@ use serde_json::Value;
 use wit_component::{ComponentEncoder, StringEncoding, embed_component_metadata};
 use wit_parser::Resolve;
 
-/// As much of WASI 0.3 as the guest asks for.
+/// The subset of WASI 0.3 clocks that the guest imports.
 const CLOCKS: &str = "
     package wasi:clocks@0.3.0;
     interface types { type duration = u64; }
@@ -75,10 +77,10 @@ const WORLD: &str = "
     }
 ";
 
-/// How long the guest works on after the answer to a POST.
+/// How long the guest keeps working after it responds to a POST.
 const BACKGROUND: Duration = Duration::from_secs(2);
-/// How it goes with each method. GET answers. POST answers and works on for two seconds, PATCH for an hour. PUT answers
-/// after an hour. DELETE traps.
+/// The guest in WebAssembly text. GET responds immediately. POST responds and keeps working for two
+/// seconds, PATCH for an hour. PUT responds after an hour. DELETE traps.
 const GUEST: &str = r#"(module
     (import "wasi:http/types@0.3.0" "[method]request.get-method" (func $method (param i32 i32)))
     (import "wasi:http/types@0.3.0" "[resource-drop]request" (func $drop_request (param i32)))
@@ -101,7 +103,7 @@ const GUEST: &str = r#"(module
     (global $requests (mut i32) (i32.const 0))
 
     ;; At 0: a method. At 16: a response and the future of its sending. At 1024: no trailers, without an error.
-    (func $answer
+    (func $respond
         (local $ends i64)
         (local.set $ends (call $trailers))
         (call $response (call $fields) (i32.const 0) (i32.const 0) (i32.wrap_i64 (local.get $ends)) (i32.const 16))
@@ -112,7 +114,7 @@ const GUEST: &str = r#"(module
         (drop (call $write_trailers
             (i32.wrap_i64 (i64.shr_u (local.get $ends) (i64.const 32))) (i32.const 1024))))
 
-    ;; Has the callback called after so many nanoseconds.
+    ;; Schedules the callback to run after $ns nanoseconds.
     (func $after (param $ns i64) (result i32)
         (local $set i32)
         (local.set $set (call $set_new))
@@ -128,7 +130,7 @@ const GUEST: &str = r#"(module
         (if (i32.eq (local.get $method) (i32.const 4)) (then (unreachable)))
         (if (i32.eq (local.get $method) (i32.const 3))
             (then (call $owe (i32.const 1)) (return (call $after (i64.const 3600_000_000_000)))))
-        (call $answer)
+        (call $respond)
         (if (i32.eq (local.get $method) (i32.const 2)) (then (return (call $after (i64.const 2_000_000_000)))))
         (if (i32.eq (local.get $method) (i32.const 8)) (then (return (call $after (i64.const 3600_000_000_000)))))
         (i32.const 0))
@@ -136,7 +138,7 @@ const GUEST: &str = r#"(module
     (func (export "[callback][async-lift]wasi:http/handler@0.3.0#handle")
         (param $event i32) (param $subtask i32) (param $state i32) (result i32)
         (call $drop_subtask (local.get $subtask))
-        (if (call $owed) (then (call $answer)))
+        (if (call $owed) (then (call $respond)))
         (i32.const 0))
 
     ;; Called for methods that have no number, which no test sends.
@@ -145,16 +147,20 @@ const GUEST: &str = r#"(module
 fn guest() -> Vec<u8> {
     let mut resolve = Resolve::default();
     for wit in [CLOCKS, HTTP] {
-        resolve.push_str("wasi.wit", wit).expect("it is WIT");
+        resolve.push_str("wasi.wit", wit).expect("the WIT is valid");
     }
-    let package = resolve.push_str("guest.wit", WORLD).expect("it is WIT");
-    let world = resolve.select_world(&[package], Some("guest")).expect("it is there");
-    let mut module = wat::parse_str(GUEST).expect("it is WAT");
+    let package = resolve.push_str("guest.wit", WORLD).expect("the WIT is valid");
+    let world = resolve.select_world(&[package], Some("guest")).expect("the world exists");
+    let mut module = wat::parse_str(GUEST).expect("the WAT is valid");
     embed_component_metadata(&mut module, &resolve, world, StringEncoding::UTF8).expect("the world is sound");
-    ComponentEncoder::default().validate(true).module(&module).and_then(|encoder| encoder.encode()).expect("they fit")
+    ComponentEncoder::default()
+        .validate(true)
+        .module(&module)
+        .and_then(|encoder| encoder.encode())
+        .expect("the module matches the world")
 }
 
-/// An application in a folder of its own, removed when this is dropped.
+/// A running emulator with the guest in a temporary directory, which is removed on drop.
 struct Application {
     _folder: ScratchPath,
     at: Addresses,
@@ -180,12 +186,12 @@ impl Application {
         Ok(Self { at: tokio().block_on(start(&settings))?, _folder: folder })
     }
 
-    /// The status of an answer.
+    /// Sends a request with `method`, and returns the response status.
     fn ask(&self, method: &str) -> Result<u16> {
         ask(self.at, method)
     }
 
-    /// One of the counters.
+    /// Returns the counter `name` from the emulator's `/stats`.
     fn count(&self, name: &str) -> Result<u64> {
         let answer = Client::new(&format!("http://{}", self.at.control))?.get("/stats")?;
         let stats: Value = serde_json::from_slice(&answer.body)?;
@@ -206,7 +212,8 @@ fn ask(at: Addresses, method: &str) -> Result<u16> {
     Ok(Client::new(&format!("http://{}", at.listening))?.send(method, "/here/x", &[], b"")?.status)
 }
 
-/// Those of `spin up`, with instances that are kept through any test, however slow the machine is.
+/// Returns the defaults of `spin up`, with an idle timeout that no test reaches even on a slow
+/// machine.
 fn kept() -> Keeping {
     Keeping { idle: Duration::from_secs(600), ..Keeping::default() }
 }
@@ -249,7 +256,7 @@ fn work_in_the_background_keeps_an_instance() -> Result<()> {
 #[test]
 fn work_in_the_background_does_not_keep_an_instance_where_that_is_asked_for() -> Result<()> {
     let application = Application::start(Keeping { drops_background_work: true, ..idle(50) })?;
-    // It would work for an hour.
+    // After a PATCH, the guest would keep working for an hour.
     assert_eq!(application.ask("PATCH")?, 201);
     application.await_none()
 }
@@ -257,7 +264,7 @@ fn work_in_the_background_does_not_keep_an_instance_where_that_is_asked_for() ->
 #[test]
 fn background_work_is_dropped_after_the_last_request_as_in_spin_4_0() -> Result<()> {
     let application = Application::start(Keeping { drops_background_work: true, max_requests: 2, ..kept() })?;
-    // It would work for an hour.
+    // After a PATCH, the guest would keep working for an hour.
     assert_eq!(application.ask("PATCH")?, 201);
     assert_eq!(application.count("instances")?, 1);
     assert_eq!(application.ask("GET")?, 202);
@@ -273,10 +280,10 @@ fn an_instance_answers_as_many_requests_at_a_time_as_it_may() -> Result<()> {
         await_that("the request is taken", || Ok(application.count("requests")? == 1))?;
         assert_eq!(application.ask("GET")?, status);
         assert_eq!(application.count("started")?, started);
-        // All are dropped at once, and what they owe fails.
+        // Eviction drops all instances at once, and their pending requests fail.
         assert_eq!(application.evict()?["evicted"], started);
         assert_eq!(application.count("instances")?, 0);
-        assert_eq!(waiting.join().expect("it does not panic")?, 500);
+        assert_eq!(waiting.join().expect("the client thread panicked")?, 500);
     }
     Ok(())
 }

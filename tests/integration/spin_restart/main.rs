@@ -1,5 +1,5 @@
-//! The broker is restarted under an application for Spin. In a file of its own, so that no other test meets a broker that
-//! is away.
+//! Tests a broker restart while a Spin application is running. It is a separate binary, so that the
+//! outage affects no other test.
 
 use std::thread;
 use std::time::Duration;
@@ -20,7 +20,7 @@ fn a_restart_of_the_broker_loses_nothing() -> Result<()> {
     let state = StateFolder::new()?;
     let application = Application::start(Platform::Ours, &cluster, &state, &[])?;
     let increment = || application.post("/v1/data/gcounter/n", &json!({"increment": 1}));
-    // One instance all the time: it has to find the broker again.
+    // Keep one instance alive throughout, so that it has to reconnect.
     application.begin_linger(60)?;
     increment()?.value()?;
     control(&["stop_app"])?;
@@ -29,7 +29,8 @@ fn a_restart_of_the_broker_loses_nothing() -> Result<()> {
     control(&["start_app"])?;
     ensure!(read.value()? == json!(1), "{read:?}");
     ensure!(answer.status == 503 && answer.code()? == "unconfirmed", "{answer:?}");
-    // What is unconfirmed is applied, so each attempt counts. A read at Spin would not do: it may meet an instance that lags.
+    // Unconfirmed writes are still applied, so count every attempt. Reading the count from Spin
+    // could reach an instance that lags behind.
     let mut attempts = 2;
     await_that("writes are confirmed again", || {
         let answer = increment()?;

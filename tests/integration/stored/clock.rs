@@ -16,19 +16,19 @@ use crate::fixture::Manifest;
 
 /// Path of libfaketime, set by xtask.
 const FAKETIME_VARIABLE: &str = "DAYFLY_TEST_FAKETIME";
-/// Names the [`Moment`] that the clock of the rerun test program shows.
+/// Environment variable that passes the [`Moment`] to the child process.
 const MOMENT_VARIABLE: &str = "DAYFLY_TEST_MOMENT";
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// When a fixture is opened.
+/// The simulated time at which a fixture is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
-    /// Two hours after it was written: short TTLs have expired, idempotency keys have not.
+    /// Two hours after the fixture was written: short TTLs have expired, idempotency keys have not.
     SameDay,
-    /// Five years after it was written.
+    /// Five years after the fixture was written.
     YearsLater,
-    /// An hour after its distant deadline.
+    /// One hour after the deadline in the fixture's manifest.
     AfterDeadline,
 }
 
@@ -45,7 +45,8 @@ impl Moment {
     }
 }
 
-/// Runs `body`, the body of the test named `test`, in a child process at each of `moments`.
+/// Reruns the test named `test` in a child process at each of `moments`. In the child, calls
+/// `body`.
 pub fn run_at(test: &str, manifest: &Manifest, moments: &[Moment], body: impl Fn(Moment) -> Result<()>) -> Result<()> {
     if let Ok(name) = env::var(MOMENT_VARIABLE) {
         let moment = *moments.iter().find(|moment| format!("{moment:?}") == name).context("unknown moment")?;
@@ -66,7 +67,7 @@ pub fn run_at(test: &str, manifest: &Manifest, moments: &[Moment], body: impl Fn
             .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
             .output()?;
         let printed = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
-        // Without its summary line, which xtask would count as a further test.
+        // Omit the child's summary line, which xtask would count as another test.
         let report = printed.lines().filter(|line| !line.is_empty() && !line.starts_with("test result:"));
         let has_passed = output.status.success() && printed.contains(" 1 passed;");
         ensure!(has_passed, "at {moment:?}:\n{}", report.collect::<Vec<_>>().join("\n"));
@@ -74,7 +75,8 @@ pub fn run_at(test: &str, manifest: &Manifest, moments: &[Moment], body: impl Fn
     Ok(())
 }
 
-/// On a cache miss `dayfly` evicts old cache entries, and to a shifted clock all of them are old.
+/// Fills the compilation cache under the real clock. On a cache miss `dayfly` evicts old entries,
+/// and under a shifted clock all entries look old.
 fn fill_compilation_cache() {
     static FILLED: Once = Once::new();
     // If the binary cannot start, the test itself reports that.

@@ -1,5 +1,5 @@
-//! The fixtures in `tests/fixtures/stored`, and the comparison of their expected contents with a running
-//! replica. `tests/fixtures/stored/README.md` describes the files.
+//! The fixtures in `tests/fixtures/stored`, and the comparison of their expected contents with a
+//! running replica. `tests/fixtures/stored/README.md` describes the files.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,15 +20,15 @@ use crate::script::{Call, Session, Step};
 
 /// The file that holds a fixture's [`Manifest`].
 pub const MANIFEST: &str = "manifest.json";
-/// The most differences that an error lists.
+/// Maximum number of differences listed in an error message.
 const DIFFERENCES_MAX: usize = 5;
 
 /// The data that one release stored, either plain or sealed.
 #[derive(Clone, Debug)]
 pub struct Fixture {
-    /// The name of its directory: the version or commit that wrote it.
+    /// The fixture's directory name, which is the version or commit that wrote it.
     pub name: String,
-    /// Absent for releases that had no TTLs, sealing or buckets.
+    /// The manifest, or `None` for releases that had no TTLs, encryption or buckets.
     pub manifest: Option<Manifest>,
     /// Whether this is the variant that is encrypted with the manifest's cluster key.
     pub is_sealed: bool,
@@ -39,15 +39,15 @@ pub struct Fixture {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
-    /// When it was written, in milliseconds since 1970.
+    /// When the fixture was written, in milliseconds since the Unix epoch.
     pub written_at: u64,
-    /// The distant deadline that its `expires_at` values use.
+    /// The far-future deadline that the fixture's `expires_at` values use.
     pub deadline: u64,
-    /// The made-up key of the sealed variant.
+    /// The dummy cluster key of the sealed variant.
     pub cluster_key: String,
 }
 
-/// One key in `expected.json`.
+/// The expected state of one key, from `expected.json`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Expected {
@@ -56,51 +56,51 @@ struct Expected {
     data_type: String,
     value: Value,
     expires_at: Option<u64>,
-    /// The value once some of its elements or fields have expired.
+    /// The expected value after the deadline, if some elements or fields expire.
     after_deadline: Option<Value>,
 }
 
-/// Whose log it was, and how the queue was declared.
+/// The first line of `log.jsonl`, which describes the broker log's stream.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Log {
-    /// The cluster's name, which frames begin with.
+    /// The name of the cluster that wrote the log.
     pub cluster: String,
-    /// The setting `log-mib`.
+    /// The value of the `log-mib` setting.
     pub log_mib: u32,
-    /// What the stream was declared with.
+    /// The AMQP arguments that the stream was declared with.
     pub arguments: BTreeMap<String, Value>,
-    /// The offset of the first message: the broker had forgotten those before it.
+    /// The stream offset of the first saved message. Earlier messages were trimmed.
     pub first_offset: i64,
 }
 
-/// A message of the log.
+/// One AMQP message in the broker log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Message {
-    /// Its property `type`.
+    /// The AMQP `type` property.
     #[serde(rename = "type", default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
-    /// Its property `message-id`.
+    /// The AMQP `message-id` property.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// Its body.
+    /// The message body, stored as base64.
     #[serde(with = "bytes")]
     pub body: Vec<u8>,
 }
 
-/// A pair of a key-value store, or an object in a bucket.
+/// An entry in a key-value store, or an object in a bucket.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Pair {
-    /// The key.
+    /// The entry's key or the object's name.
     pub key: String,
-    /// The value.
+    /// The contents, stored as base64.
     #[serde(with = "bytes")]
     pub value: Vec<u8>,
 }
 
-/// Bytes as base64.
+/// Serde adapter that encodes bytes as base64.
 mod bytes {
     use serde::de::Error;
     use serde::{Deserialize, Deserializer, Serializer};
@@ -117,7 +117,7 @@ mod bytes {
 }
 
 impl Fixture {
-    /// Every variant of every fixture. Finding none is an error.
+    /// Returns every variant of every fixture. Fails if there are none.
     pub fn all() -> Result<Vec<Self>> {
         let place = place();
         let mut found = Vec::new();
@@ -132,7 +132,7 @@ impl Fixture {
         Ok(found)
     }
 
-    /// The plain variant of the fixture with this name, which need not exist yet.
+    /// Returns the unencrypted variant of the fixture `name`, which need not exist yet.
     pub fn named(name: &str) -> Result<Self> {
         let directory = place().join(name);
         let path = directory.join(MANIFEST);
@@ -140,48 +140,48 @@ impl Fixture {
         Ok(Self { name: name.to_owned(), manifest, is_sealed: false, directory })
     }
 
-    /// The plain variant, and the sealed one if the release could seal.
+    /// Returns the unencrypted variant, and the sealed one if the release supported encryption.
     pub fn variants(self) -> Vec<Self> {
         let sealed = self.manifest.is_some().then(|| Self { is_sealed: true, ..self.clone() });
         std::iter::once(self).chain(sealed).collect()
     }
 
-    /// The prefix of this variant's test names.
+    /// Returns the prefix of this variant's test names.
     pub fn label(&self) -> String {
         format!("{}{}", self.name, if self.is_sealed { "-sealed" } else { "" })
     }
 
-    /// The name of the cluster that wrote one of this variant's stores.
+    /// Returns the name of the cluster that wrote `store` for this variant.
     pub fn cluster(&self, store: &str) -> String {
         format!("stored-{store}-{}", self.label())
     }
 
-    /// The cluster key, if this variant is sealed.
+    /// Returns the cluster key, if this variant is sealed.
     pub fn key(&self) -> Option<&str> {
         self.manifest.as_ref().filter(|_| self.is_sealed).map(|manifest| manifest.cluster_key.as_str())
     }
 
-    /// Command-line arguments, with the cluster key added if this variant is sealed.
+    /// Returns `arguments`, with `--cluster-keys` added if this variant is sealed.
     pub fn with_key<'a>(&'a self, arguments: &[&'a str]) -> Vec<&'a str> {
         arguments.iter().copied().chain(self.key().into_iter().flat_map(|key| ["--cluster-keys", key])).collect()
     }
 
-    /// The path of a file that both variants share.
+    /// Returns the path of a file that both variants share.
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
 
-    /// The path of one of this variant's stores.
+    /// Returns the path of one of this variant's stores.
     pub fn stored(&self, name: &str) -> PathBuf {
         if self.is_sealed { self.path("sealed").join(name) } else { self.path(name) }
     }
 
-    /// The steps that wrote the data.
+    /// Reads the steps that wrote the data from `ops.jsonl`.
     pub fn steps(&self) -> Result<Vec<Step>> {
         read_lines(&self.path("ops.jsonl"))
     }
 
-    /// The broker log.
+    /// Reads the broker log's header and messages from `log.jsonl`.
     pub fn log(&self) -> Result<(Log, Vec<Message>)> {
         let mut lines = read_lines::<Value>(&self.stored("log.jsonl"))?.into_iter();
         let head = serde_json::from_value(lines.next().context("log.jsonl is empty")?)?;
@@ -189,7 +189,7 @@ impl Fixture {
         Ok((head, messages))
     }
 
-    /// The contents of Spin's key-value store or of the bucket.
+    /// Reads the saved contents of Spin's key-value store or of the bucket.
     pub fn pairs(&self, file: &str) -> Result<Vec<Pair>> {
         read_lines(&self.stored(file))
     }
@@ -243,7 +243,7 @@ impl Fixture {
         Ok(())
     }
 
-    /// Every key with its value and deadline.
+    /// Returns the expected value and deadline of every key at `moment`.
     fn expected(&self, moment: Moment) -> Result<BTreeMap<Key, (Value, Option<u64>)>> {
         let path = self.path("expected.json");
         let text = fs::read(&path).with_context(|| path.display().to_string())?;
@@ -259,7 +259,7 @@ impl Fixture {
     }
 }
 
-/// Where the folders are.
+/// Returns the directory that holds all fixtures.
 fn place() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/stored")
 }
@@ -271,7 +271,7 @@ fn read_lines<T: DeserializeOwned>(path: &Path) -> Result<Vec<T>> {
     text.lines().enumerate().map(read).collect()
 }
 
-/// Writes a file of one JSON value a line.
+/// Writes a file with one JSON value per line.
 pub fn write_lines(path: &Path, lines: impl IntoIterator<Item = Result<Value, serde_json::Error>>) -> Result<()> {
     let mut text = String::new();
     for line in lines {
@@ -281,7 +281,7 @@ pub fn write_lines(path: &Path, lines: impl IntoIterator<Item = Result<Value, se
     fs::write(path, text).with_context(|| path.display().to_string())
 }
 
-/// Copies a directory with all that is in it.
+/// Copies a directory recursively.
 pub fn copy(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to).with_context(|| to.display().to_string())?;
     for entry in fs::read_dir(from).with_context(|| from.display().to_string())? {

@@ -23,7 +23,8 @@ use libtest_mimic::{Arguments, Failed, Trial};
 use crate::clock::Moment;
 use crate::fixture::Fixture;
 
-/// `NAME:LIKE`: the fixture to write, and the fixture whose script it copies.
+/// Environment variable of the form `NAME:LIKE`: the fixture to write, and the one whose script to
+/// copy.
 const MAKE_VARIABLE: &str = "DAYFLY_STORE";
 
 fn main() -> ExitCode {
@@ -73,7 +74,7 @@ fn opening(fixture: &Fixture) -> Vec<Trial> {
         trials.push(trial("up_opens_the_bucket", &Moment::ALL, open::bucket));
     }
     if !fixture.is_sealed {
-        // It waits for about a minute, so it starts first.
+        // The folding test waits for about a minute, so schedule it first.
         trials.insert(0, trial("the_directory_is_folded_and_reopened", &[Moment::SameDay], open::folded));
     }
     trials

@@ -23,23 +23,24 @@ use crate::s3::{self, S3};
 use crate::script::{Call, Event, Session, Step};
 use crate::stream;
 
-/// Writes one store of a fixture.
+/// A function that writes one store of a fixture.
 pub type Make = fn(&Fixture) -> Result<()>;
 
 /// The file of each store, and the function that writes it.
 pub const STORES: [(&str, Make); 4] =
     [("data", directory), ("log.jsonl", log), ("spin.jsonl", spin), ("bucket.jsonl", bucket)];
 
-/// The smallest allowed log.
+/// The smallest allowed size of the broker log.
 const LOG_MIB: u32 = 16;
 /// Retention in seconds, short enough for folding to finish within a minute.
 const RETENTION: &str = "8";
-/// Longer than a writer id is used, which is a quarter of the retention.
+/// Long enough for a replica to switch writer ids, which it does after a quarter of the retention.
 const WRITER_LIFETIME: Duration = Duration::from_secs(3);
 const FOLD_TIMEOUT: Duration = Duration::from_secs(300);
-/// Shorter than the idle time after which Spin drops an instance.
+/// Polling interval, shorter than the idle time after which Spin drops an instance.
 const POLL: Duration = Duration::from_millis(400);
-/// Long enough for a periodic save, and shorter than the 5 s after which a lease is returned.
+/// Delay before a kill: long enough for a periodic save, but shorter than the 5 s after which a
+/// counter lease is returned.
 const BEFORE_KILL: Duration = Duration::from_secs(3);
 /// After this long without a request, a Spin instance has saved its state and stopped.
 const IDLE: Duration = Duration::from_secs(4);
@@ -62,7 +63,7 @@ pub fn fixtures(names: &str) -> Result<Vec<Fixture>> {
 }
 
 fn directory(fixture: &Fixture) -> Result<()> {
-    // Outside the checkout until it is complete.
+    // Write to a temporary directory, and copy it into the checkout only when it is complete.
     let state = StateFolder::new()?;
     let (directory, cluster) = (state.state(), fixture.cluster("data"));
     let data = directory.to_str().context("the temporary directory is not UTF-8")?;
@@ -97,8 +98,8 @@ fn up_arguments<'a>(fixture: &'a Fixture, proxy: &'a BrokerProxy, cluster: &'a s
     fixture.with_key(&[&store[..], &["--broker", &proxy.url, "--cluster", cluster]].concat())
 }
 
-/// Keeps only the tail of the log, as a broker does once the log is full: a snapshot of the first
-/// phase, followed by the frames of the second.
+/// Writes the broker log fixture. Like a full broker log, it keeps only the tail: a snapshot of the
+/// first phase, followed by the frames of the second.
 fn log(fixture: &Fixture) -> Result<()> {
     let (proxy, cluster, log_mib) = (BrokerProxy::start()?, fixture.cluster("log"), LOG_MIB.to_string());
     // A failed attempt may have left a log behind.
@@ -129,18 +130,19 @@ fn log(fixture: &Fixture) -> Result<()> {
     stream::remove(&cluster)
 }
 
-/// The arguments that a queue was declared with.
+/// Returns the arguments that `queue` was declared with.
 fn queue_arguments(queue: &str) -> Result<BTreeMap<String, Value>> {
     let listing = control(&["-q", "list_queues", "--formatter", "json", "name", "arguments"])?;
     let queues: Vec<Value> = serde_json::from_str(&listing)?;
     let found = queues.into_iter().find(|other| other["name"] == queue).context("the queue is not listed")?;
-    // Name, AMQP type and value.
+    // `rabbitmqctl` lists each argument as its name, AMQP type and value.
     let arguments: Vec<(String, String, Value)> =
         serde_json::from_value(found["arguments"].clone()).with_context(|| found["arguments"].to_string())?;
     Ok(arguments.into_iter().map(|(name, _, value)| (name, value)).collect())
 }
 
-/// Leaves bundles of the first phase, and single frames of the second.
+/// Writes the Spin fixture, with compacted state from the first phase and individual frames from
+/// the second.
 fn spin(fixture: &Fixture) -> Result<()> {
     let (state, proxy, cluster) = (StateFolder::new()?, BrokerProxy::start()?, fixture.cluster("spin"));
     let address = proxy.address.to_string();
@@ -167,7 +169,7 @@ fn spin(fixture: &Fixture) -> Result<()> {
     write_lines(&fixture.stored("spin.jsonl"), pairs.iter().map(serde_json::to_value))
 }
 
-/// The steps before and after the restart.
+/// Splits the fixture's steps into those before and those after the restart.
 fn phases(fixture: &Fixture) -> Result<(Vec<Step>, Vec<Step>)> {
     let steps = fixture.steps()?;
     let restart = steps.iter().position(|step| matches!(step, Step::Event { then: Event::Restart }));
@@ -191,7 +193,7 @@ fn run(steps: &[Step], url: &str, proxy: &BrokerProxy) -> Result<()> {
             }
             Step::Event { then: Event::Restart } => bail!("ops.jsonl has more than one restart"),
             Step::Kill { killed_during } => {
-                // Lets the earlier writes reach every replica first.
+                // Let the earlier writes reach every replica first.
                 thread::sleep(POLL);
                 proxy.mute();
                 let (mut session, call) = (session.clone(), killed_during.clone());

@@ -23,7 +23,7 @@ use crate::stream;
 
 const POLL: Duration = Duration::from_millis(50);
 
-/// A folder that goes when it is dropped.
+/// A temporary copy of a directory, which is removed on drop.
 struct Copied(ScratchPath);
 
 impl Copied {
@@ -34,11 +34,12 @@ impl Copied {
     }
 
     fn path(&self) -> Result<&str> {
-        self.0.to_str().context("the folder for temporary files is not UTF-8")
+        self.0.to_str().context("the temporary directory is not UTF-8")
     }
 }
 
-/// `dayfly up --data`: each of its replicas has everything.
+/// Opens the data directory with `dayfly up --data`, and checks that every replica has all the
+/// data.
 pub fn directory_by_up(fixture: &Fixture, moment: Moment) -> Result<()> {
     let data = Copied::of(&fixture.stored("data"))?;
     let program = Program::up(&fixture.with_key(&["--data", data.path()?]))?;
@@ -46,7 +47,7 @@ pub fn directory_by_up(fixture: &Fixture, moment: Moment) -> Result<()> {
     program.end().map(|_| ())
 }
 
-/// `dayfly up --data s3://…`.
+/// Opens the bucket with `dayfly up --data s3://…`, and verifies its contents.
 pub fn bucket(fixture: &Fixture, moment: Moment) -> Result<()> {
     let (s3, cluster) = (S3::start(fixture.pairs("bucket.jsonl")?)?, fixture.cluster("bucket"));
     let arguments = ["up", "--json", "--listen", "127.0.0.1:0", "--data", s3::DATA, "--cluster", &cluster];
@@ -55,7 +56,7 @@ pub fn bucket(fixture: &Fixture, moment: Moment) -> Result<()> {
     process.end().map(|_| ())
 }
 
-/// Verifies a `dayfly up` of three replicas, each of which must hold everything.
+/// Verifies a `dayfly up` cluster of three replicas, each of which must hold all the data.
 fn verify_cluster(fixture: &Fixture, store: &str, url: &str, moment: Moment) -> Result<()> {
     let urls: Vec<String> = (1..=3).map(|number| format!("{url}/replicas/local-{number}")).collect();
     for url in &urls {
@@ -66,7 +67,8 @@ fn verify_cluster(fixture: &Fixture, store: &str, url: &str, moment: Moment) -> 
     fixture.verify(store, url, moment)
 }
 
-/// The total of its writer in a counter is summed up with a later one, and all values stay.
+/// Checks that folding the fixture's old counter totals changes no value, and that the result is
+/// saved.
 pub fn folded(fixture: &Fixture, moment: Moment) -> Result<()> {
     let data = Copied::of(&fixture.stored("data"))?;
     let start = || -> Result<Program> {
@@ -79,7 +81,8 @@ pub fn folded(fixture: &Fixture, moment: Moment) -> Result<()> {
         ensure!(answer.status == 200, "{answer:?}");
     }
     let entries = |program: &Program| status(program.url()).map(|status| status.entries - status.folding.entries);
-    // Old state waits twelve retentions for later state to come back.
+    // After loading old state, a replica delays folding by twelve retentions in case newer state
+    // returns.
     let (before, until) = (entries(&program)?, Instant::now() + 4 * TIMEOUT);
     while entries(&program)? >= before {
         ensure!(Instant::now() < until, "nothing is folded: {:?}", status(program.url())?);
@@ -104,12 +107,13 @@ fn await_agreement(urls: &[String]) -> Result<()> {
         if statuses.iter().all(|status| status.is_done() && status.root == statuses[0].root) {
             return Ok(());
         }
-        ensure!(Instant::now() < until, "they do not agree: {statuses:?}");
+        ensure!(Instant::now() < until, "the replicas did not converge: {statuses:?}");
         std::thread::sleep(POLL);
     }
 }
 
-/// `dayfly node --data`, with the folder of each replica of that cluster.
+/// Opens each replica's data directory separately with `dayfly node --data`, and compares its
+/// contents.
 pub fn directory_by_node(fixture: &Fixture, moment: Moment) -> Result<()> {
     let mut opened = 0;
     for entry in fs::read_dir(fixture.stored("data"))? {
@@ -124,11 +128,12 @@ pub fn directory_by_node(fixture: &Fixture, moment: Moment) -> Result<()> {
         node.leave()?;
         opened += 1;
     }
-    ensure!(opened > 0, "there is no replica's folder");
+    ensure!(opened > 0, "the fixture has no replica directory");
     Ok(())
 }
 
-/// `dayfly node --log`, where nobody lives.
+/// Restores the broker log, and verifies a `dayfly node` that bootstraps from it with no peer
+/// alive.
 pub fn log(fixture: &Fixture, moment: Moment) -> Result<()> {
     let (log, messages) = fixture.log()?;
     stream::restore(&log, &messages)?;
@@ -139,7 +144,7 @@ pub fn log(fixture: &Fixture, moment: Moment) -> Result<()> {
     stream::remove(&log.cluster)
 }
 
-/// An application whose key-value store is there when its platform starts.
+/// Preloads Spin's key-value store, and verifies an application that starts from it.
 pub fn spin(fixture: &Fixture, moment: Moment) -> Result<()> {
     let (state, pairs) = (StateFolder::new()?, fixture.pairs("spin.jsonl")?);
     let first = pairs.first().context("an empty store")?;

@@ -10,7 +10,7 @@ use anyhow::Result;
 use dayfly_tests::application::broker_address;
 use dayfly_tests::node::broker_url;
 
-/// Listens on loopback until the process exits.
+/// A proxy to the broker, which listens on loopback until the process exits.
 pub struct BrokerProxy {
     /// The broker's URL with the proxy's address.
     pub url: String,
@@ -40,7 +40,8 @@ impl BrokerProxy {
         Ok(proxy)
     }
 
-    /// From now on, publishes still reach the broker, but no confirmation or delivery comes back.
+    /// Starts dropping the broker's traffic. Publishes still reach the broker, but no confirmation
+    /// or delivery comes back.
     pub fn mute(&self) {
         self.is_muted.store(true, Ordering::SeqCst);
     }

@@ -26,14 +26,14 @@ const HEADERS: [(&str, &str); 2] = [("etag", "\"0\""), ("last-modified", "Thu, 0
 /// Objects by their key within the bucket.
 type Objects = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
 
-/// Serves on loopback until the process exits.
+/// An in-memory S3 server, which listens on loopback until the process exits.
 pub struct S3 {
     address: SocketAddr,
     objects: Objects,
 }
 
 impl S3 {
-    /// Starts an endpoint that holds these objects.
+    /// Starts an endpoint that is preloaded with `objects`.
     pub fn start(objects: Vec<Pair>) -> Result<Self> {
         let objects: Objects = Arc::new(Mutex::new(objects.into_iter().map(|pair| (pair.key, pair.value)).collect()));
         let listener = tokio().block_on(::tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;
@@ -43,7 +43,7 @@ impl S3 {
         Ok(Self { address, objects })
     }
 
-    /// The `dayfly` binary, configured for this endpoint with made-up credentials.
+    /// Returns a `dayfly` command that is configured for this endpoint, with dummy credentials.
     pub fn program(&self) -> Result<Command> {
         let mut command = Command::new(program_file()?);
         command.env("AWS_ENDPOINT_URL_S3", format!("http://{}", self.address)).envs([
@@ -55,7 +55,7 @@ impl S3 {
         Ok(command)
     }
 
-    /// The objects that it holds now.
+    /// Returns the objects currently in the bucket.
     pub fn objects(&self) -> Vec<Pair> {
         lock(&self.objects).iter().map(|(key, value)| Pair { key: key.clone(), value: value.clone() }).collect()
     }

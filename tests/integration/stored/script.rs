@@ -13,21 +13,22 @@ use serde_json::{Value, json};
 pub enum Step {
     /// Any HTTP request.
     Request(Call),
-    /// Something that happens to the server between requests.
+    /// A server event between requests, such as a restart.
     Event {
-        /// What happens.
+        /// The event to wait for or cause.
         then: Event,
     },
-    /// The last request. It gets no reply from the broker, and the server is killed meanwhile.
+    /// The final request. The broker's replies are dropped, and the server is killed while it is
+    /// pending.
     Kill {
-        /// The request.
+        /// The request that is pending when the server is killed.
         killed_during: Call,
     },
     /// One operation, sent alone in a batch.
     Operation(Value),
 }
 
-/// Something that happens to the server between requests.
+/// A server event between two requests of a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Event {
@@ -49,18 +50,18 @@ pub struct Call {
     pub body: Option<Value>,
     /// The `idempotency-key` header, if any.
     pub idempotency_key: Option<String>,
-    /// Members that the response must have; `null` stands for an absent one. Without `error`, the
-    /// status must be 2xx.
+    /// JSON fields that the response must have, where `null` means absent. Unless `error` is
+    /// listed, the status must be 2xx.
     #[serde(default)]
     pub expect: serde_json::Map<String, Value>,
-    /// Restricts a check to the time before or after the fixture's distant deadline.
+    /// If set, the check runs only after (`true`) or only before (`false`) the fixture's deadline.
     pub after_deadline: Option<bool>,
-    /// A store that a check does not apply to, as in `spin`.
+    /// The name of a store, such as `spin`, for which this check is skipped.
     pub except: Option<String>,
 }
 
 impl Call {
-    /// A batch of one operation.
+    /// Returns a call that sends `operation` alone in a batch.
     pub fn batch(operation: &Value) -> Self {
         Self { request: "POST /v1/batch".to_owned(), body: Some(json!([operation])), ..Self::default() }
     }
@@ -74,7 +75,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// A new session with the server at `url`.
+    /// Creates a session with the server at `url`.
     pub fn new(url: &str) -> Self {
         Self { url: url.to_owned(), token: None }
     }
@@ -97,7 +98,7 @@ impl Session {
         Ok(())
     }
 
-    /// Sends a request once.
+    /// Sends a request once, and keeps the session token of the response.
     pub fn send(&mut self, call: &Call) -> Result<Answer> {
         let (method, target) = call.request.split_once(' ').context("a request is a method and a target")?;
         let token = &self.token;

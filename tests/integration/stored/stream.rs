@@ -1,4 +1,5 @@
-//! The log on the broker, read and written without any of the program's own code: a stream of RabbitMQ, by AMQP.
+//! Reads and writes the broker log, a RabbitMQ stream, directly over AMQP and without using
+//! Dayfly's code.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -21,26 +22,26 @@ use serde_json::Value;
 
 use crate::fixture::{Log, Message};
 
-/// A stream has no end that it tells: it is where nothing has come for so long.
+/// A stream does not signal its end, so reading stops after this long without a message.
 const END: Duration = Duration::from_secs(3);
-/// How many messages come unacknowledged.
+/// Maximum number of unacknowledged deliveries.
 const PREFETCH: u16 = 100;
-/// Tells a message's offset.
+/// The header that holds a message's offset, and the consumer argument that sets where to start.
 const OFFSET: &str = "x-stream-offset";
 
-/// The name of a cluster's log.
+/// Returns the queue name of a cluster's broker log.
 pub fn name(cluster: &str) -> String {
     format!("dayfly.{cluster}.log")
 }
 
-/// Puts a log where there is none.
+/// Recreates a broker log with `messages`, replacing any existing one.
 ///
 /// # Errors
-/// The broker does not take it.
+/// Fails if the broker rejects the stream or a message.
 pub fn restore(log: &Log, messages: &[Message]) -> Result<()> {
     let name = name(&log.cluster);
     on_broker(async |channel| {
-        // An earlier run may have been killed.
+        // A run that was killed may have left the stream behind.
         channel.queue_delete(name.as_str().into(), QueueDeleteOptions::default()).await?;
         let durable = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
         channel.queue_declare(name.as_str().into(), durable, table(&log.arguments)?).await?;
@@ -55,16 +56,16 @@ pub fn restore(log: &Log, messages: &[Message]) -> Result<()> {
             }
             let options = BasicPublishOptions { mandatory: true, immediate: false };
             let sent = channel.basic_publish("".into(), name.as_str().into(), options, body, properties).await?;
-            ensure!(matches!(sent.await?, Confirmation::Ack(None)), "{name} does not take a message");
+            ensure!(matches!(sent.await?, Confirmation::Ack(None)), "{name} rejected a message");
         }
         Ok(())
     })
 }
 
-/// Removes a log.
+/// Deletes a cluster's broker log.
 ///
 /// # Errors
-/// The broker does not.
+/// Fails if the broker is unreachable or rejects the deletion.
 pub fn remove(cluster: &str) -> Result<()> {
     let name = name(cluster);
     on_broker(async |channel| {
@@ -73,10 +74,10 @@ pub fn remove(cluster: &str) -> Result<()> {
     })
 }
 
-/// All messages that a log has now, in their order, with their offsets.
+/// Returns all messages in a cluster's broker log, in order and with their offsets.
 ///
 /// # Errors
-/// It cannot be read.
+/// Fails if the stream cannot be consumed.
 pub fn read(cluster: &str) -> Result<Vec<(i64, Message)>> {
     let name = name(cluster);
     on_broker(async |channel| {

@@ -1,4 +1,4 @@
-//! A cluster of replicas of both components.
+//! An in-process cluster that mixes replicas of an earlier component and the current one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,23 +22,24 @@ use crate::earlier::Earlier;
 const POLL: Duration = Duration::from_millis(20);
 const CLUSTER: &str = "upgrade";
 const INBOX_BYTES: usize = 64 << 20;
-/// Short: what was lost alone shows by the next beat, at half of it, and who was killed is awake to others as long.
+/// Length of the awake period. It is short because a lost frame may only be noticed at the next
+/// heartbeat, after half a period, and a killed replica appears awake until its period runs out.
 const LEASE_MS: u64 = 6_000;
 
-/// Which component a replica is of.
+/// The version of the component that a replica runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Side {
-    /// The one of an earlier commit.
+    /// The component built from an earlier commit.
     Earlier,
-    /// The one of this checkout.
+    /// The component built from this checkout.
     Present,
 }
 
 impl Side {
-    /// Both.
+    /// Both versions, the earlier one first.
     pub const BOTH: [Self; 2] = [Self::Earlier, Self::Present];
 
-    /// The other one.
+    /// Returns the other version.
     pub fn other(self) -> Self {
         match self {
             Self::Earlier => Self::Present,
@@ -54,14 +55,14 @@ impl Side {
     }
 }
 
-/// What a replica tells of itself: only what both components have, since the earlier one may tell less.
+/// The fields of `/v1/status` that both versions report.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Status {
-    /// Whether it has the whole database, as far as it can know.
+    /// Whether the replica has finished bootstrapping.
     pub complete: bool,
-    /// What it did as combiner.
+    /// The replica's counters as combiner.
     pub combining: Combining,
-    /// What it knows of the log.
+    /// The replica's view of the broker log.
     pub log: Log,
     root: String,
     unsettled: u64,
@@ -75,28 +76,29 @@ struct Repair {
 }
 
 impl Status {
-    /// Whether it has nothing under way.
+    /// Returns whether the replica is complete, with no unconfirmed writes and no repair in
+    /// progress.
     fn is_done(&self) -> bool {
         self.complete && self.unsettled == 0 && self.repair.sessions == 0 && self.repair.pending_ranges == 0
     }
 }
 
-/// Keys (type and name) with their values.
+/// Maps each key, as (type, name), to its value.
 pub type Contents = BTreeMap<(String, String), Value>;
 
-/// The usual configuration of these tests: small frames, so that repair takes many.
+/// Returns the default configuration of these tests. Frames are small, so that a repair needs many.
 pub fn config() -> Config {
     Config { frame_bytes: 8 << 10, repair_bytes: 32 << 10, burst_ms: 2, combine_ms: 20, ..usual_config(CLUSTER) }
 }
 
-/// Replicas on one bus.
+/// Replicas of both versions on one in-process broker.
 pub struct Cluster<'e> {
     earlier: &'e Earlier,
     config: Config,
     gate: Gate,
     living: BTreeMap<String, Living>,
     started: usize,
-    /// Of each side the kinds of frames that ended replicas have sent.
+    /// The kinds of frames that stopped replicas had sent, by version.
     said: BTreeMap<Side, BTreeSet<&'static str>>,
 }
 
@@ -107,19 +109,20 @@ struct Living {
 }
 
 impl<'e> Cluster<'e> {
-    /// One without replicas.
+    /// Creates a cluster with no replicas.
     pub fn new(earlier: &'e Earlier, config: Config) -> Self {
         let gate = Gate::new(CLUSTER, INBOX_BYTES, config.log_bytes as usize);
         Self { earlier, config, gate, living: BTreeMap::new(), started: 0, said: BTreeMap::new() }
     }
 
-    /// Starts a replica, the first as the founder, and waits until it has the whole database.
+    /// Starts a replica and waits until it has bootstrapped. The first replica does not wait for
+    /// peers.
     pub async fn start(&mut self, side: Side) -> Result<Replica> {
         let is_founder = self.started == 0;
         self.start_with(side, is_founder, None).await
     }
 
-    /// The same with a vault of its own.
+    /// Starts a replica that uses the given checkpoint store, and waits until it has bootstrapped.
     pub async fn start_stored(&mut self, side: Side, vault: &Arc<MemoryVault>) -> Result<Replica> {
         let is_founder = self.started == 0;
         self.start_with(side, is_founder, Some(Arc::clone(vault))).await
@@ -143,27 +146,27 @@ impl<'e> Cluster<'e> {
             if status.complete {
                 return Ok(replica);
             }
-            ensure!(Instant::now() < until, "{name} is not filled: {status:?}");
+            ensure!(Instant::now() < until, "{name} did not finish bootstrapping: {status:?}");
             tokio::time::sleep(POLL).await;
         }
     }
 
     /// Freezes a replica.
     pub async fn freeze(&mut self, replica: &Replica) -> Result<()> {
-        ensure!(replica.suspend().await, "{} has ended", replica.name());
+        ensure!(replica.suspend().await, "{} has stopped", replica.name());
         ensure!(replica.report().phase == Phase::Frozen, "{} is not frozen", replica.name());
         self.living_mut(replica)?.awake = false;
         Ok(())
     }
 
-    /// Thaws it.
+    /// Thaws a frozen replica.
     pub async fn thaw(&mut self, replica: &Replica) -> Result<()> {
-        ensure!(replica.wake(system_now_ms() + LEASE_MS).await, "{} has ended", replica.name());
+        ensure!(replica.wake(system_now_ms() + LEASE_MS).await, "{} has stopped", replica.name());
         self.living_mut(replica)?.awake = true;
         Ok(())
     }
 
-    /// Kills it without notice.
+    /// Kills a replica without a graceful shutdown.
     pub async fn kill(&mut self, replica: &Replica) -> Result<()> {
         self.end(replica).await?;
         replica.kill();
@@ -171,49 +174,52 @@ impl<'e> Cluster<'e> {
         Ok(())
     }
 
-    /// Lets it say farewell.
+    /// Shuts a replica down gracefully.
     pub async fn leave(&mut self, replica: &Replica) -> Result<()> {
         self.end(replica).await?;
-        ensure!(replica.leave().await, "{} had ended", replica.name());
+        ensure!(replica.leave().await, "{} had already stopped", replica.name());
         Ok(())
     }
 
-    /// What it dropped is looked at before it is gone.
+    /// Removes a replica from the cluster's records, after checking its dropped frames and noting
+    /// the kinds that it sent.
     async fn end(&mut self, replica: &Replica) -> Result<()> {
         self.status(replica.name()).await?;
         let kinds = self.kinds_of(replica);
-        let living = self.living.remove(replica.name()).context("it does not live")?;
+        let living = self.living.remove(replica.name()).context("the replica is not running")?;
         self.said.entry(living.side).or_default().extend(kinds);
         Ok(())
     }
 
     fn living_mut(&mut self, replica: &Replica) -> Result<&mut Living> {
-        self.living.get_mut(replica.name()).with_context(|| format!("{} does not live", replica.name()))
+        self.living.get_mut(replica.name()).with_context(|| format!("{} is not running", replica.name()))
     }
 
-    /// What a replica tells of itself. All that it has received was understood.
+    /// Returns the status of the replica `name`. Fails if it has dropped a frame that it should
+    /// have decoded.
     pub async fn status(&self, name: &str) -> Result<Status> {
-        let living = self.living.get(name).with_context(|| format!("{name} does not live"))?;
+        let living = self.living.get(name).with_context(|| format!("{name} is not running"))?;
         let body = get(&living.replica, "/v1/status").await?;
         let of_runtime = self.earlier.runtime(living.side)?;
-        ensure!(body["component"] == of_runtime.component_hash(), "{name} is of another component: {body}");
+        ensure!(body["component"] == of_runtime.component_hash(), "{name} runs the wrong component: {body}");
         let brief = if living.side == Side::Earlier { self.brief_questions() } else { 0 };
         let dropped = |kind: &str| body["dropped"][kind].as_u64();
         let is_all_understood = dropped("broken").is_some_and(|broken| broken <= brief)
             && (dropped("other_cluster"), dropped("other_version")) == (Some(0), Some(0));
         ensure!(is_all_understood, "{name} did not understand some frames: {body}");
-        serde_json::from_value(body).context("the status is not as docs/reference/http-api.md has it")
+        serde_json::from_value(body).context("the status does not match docs/reference/http-api.md")
     }
 
-    /// How many questions were put briefly. Earlier replicas drop them as broken, and are asked at length then.
+    /// Returns the number of fast-path repair requests sent. Earlier replicas drop them as broken,
+    /// and the sender then falls back to a full request.
     fn brief_questions(&self) -> u64 {
         let present = self.living.values().filter(|living| living.side == Side::Present);
-        let of_living: usize = present.map(|living| self.count(&living.replica, "ask briefly")).sum();
-        let of_ended = self.said.get(&Side::Present).is_some_and(|said| said.contains("ask briefly"));
+        let of_living: usize = present.map(|living| self.count(&living.replica, "fast-path request")).sum();
+        let of_ended = self.said.get(&Side::Present).is_some_and(|said| said.contains("fast-path request"));
         of_living as u64 + u64::from(of_ended)
     }
 
-    /// Waits until a replica has written so many snapshots into the log.
+    /// Waits until `replica` has written `wanted` snapshots to the broker log.
     pub async fn await_snapshots(&self, replica: &Replica, wanted: u64) -> Result<()> {
         let until = Instant::now() + TIMEOUT;
         loop {
@@ -226,12 +232,13 @@ impl<'e> Cluster<'e> {
         }
     }
 
-    /// Who lives and is awake.
+    /// Returns the replicas that are running and not frozen.
     pub fn awake(&self) -> Vec<Replica> {
         self.living.values().filter(|living| living.awake).map(|living| living.replica.clone()).collect()
     }
 
-    /// Waits until all that are awake have nothing left to do and are equal, and gives what each shows, which is the same.
+    /// Waits until all awake replicas are idle and have converged, checks that they return the same
+    /// contents, and returns those contents.
     pub async fn settle(&self) -> Result<Contents> {
         let until = Instant::now() + TIMEOUT;
         let awake = self.awake();
@@ -251,15 +258,15 @@ impl<'e> Cluster<'e> {
         for replica in &awake {
             shown.push((replica.name().to_owned(), contents(replica).await?));
         }
-        let (first, all) = shown.first().context("nobody is awake")?;
+        let (first, all) = shown.first().context("no replica is awake")?;
         for (name, other) in &shown {
             let differs = all.iter().find(|(key, value)| other.get(*key) != Some(*value));
-            ensure!(differs.is_none() && other.len() == all.len(), "{name} shows other than {first}: {differs:?}");
+            ensure!(differs.is_none() && other.len() == all.len(), "{name} differs from {first}: {differs:?}");
         }
         Ok(shown.swap_remove(0).1)
     }
 
-    /// Waits until each that is awake holds exactly those for awake who are.
+    /// Waits until every awake replica's member list shows exactly the awake replicas as awake.
     pub async fn check_members(&self) -> Result<()> {
         let living = self.living.iter().filter(|(_, living)| living.awake);
         let expected: BTreeSet<&str> = living.map(|(name, _)| name.as_str()).collect();
@@ -283,24 +290,25 @@ impl<'e> Cluster<'e> {
         Ok(())
     }
 
-    /// Sets these apart: what they send each other from now on is lost, until [`Self::heal`].
+    /// Partitions the given replicas from each other. Frames between them are dropped until
+    /// [`Self::heal`].
     pub fn part(&self, groups: &[&Replica]) {
         let groups = groups.iter().map(|replica| vec![replica.name().to_owned()]).collect();
         self.gate.part(&Partition { groups, lose: true });
     }
 
-    /// Ends that.
+    /// Removes the partition.
     pub fn heal(&self) {
         self.gate.heal();
     }
 
-    /// What a replica has sent.
+    /// Returns the encoded frames that `replica` has published.
     pub fn frames(&self, replica: &Replica) -> Vec<Vec<u8>> {
         let published = self.gate.published(replica.name(), replica.incarnation());
         published.into_iter().map(|frame| frame.body).collect()
     }
 
-    /// How many frames of a kind it has sent.
+    /// Returns how many frames of the kind `wanted` the replica has published.
     pub fn count(&self, replica: &Replica, wanted: &str) -> usize {
         self.kinds(replica).into_iter().filter(|kind| *kind == wanted).count()
     }
@@ -314,7 +322,8 @@ impl<'e> Cluster<'e> {
         self.kinds(replica).into_iter().collect()
     }
 
-    /// Replicas of each side have sent frames of these kinds: the story was one about both.
+    /// Checks that replicas of both versions sent frames of all these `kinds`, which shows that the
+    /// test exercised both.
     pub fn check_said(&self, kinds: &[&str]) -> Result<()> {
         for side in Side::BOTH {
             let mut said = self.said.get(&side).cloned().unwrap_or_default();
@@ -329,16 +338,16 @@ impl<'e> Cluster<'e> {
 
 fn kind(body: &Body) -> &'static str {
     match body {
-        Body::Beat => "beat",
+        Body::Beat => "heartbeat",
         Body::Wake => "wake",
         Body::Delta(_) => "delta",
         Body::Ask(ask) => match ask.want {
-            Want::All { .. } => "ask for all",
-            Want::Sketched { .. } => "ask by sketch",
-            Want::Described { .. } => "ask by description",
-            Want::Missed(_) | Want::Near { .. } => "ask briefly",
+            Want::All { .. } => "full request",
+            Want::Sketched { .. } => "sketch request",
+            Want::Described { .. } => "description request",
+            Want::Missed(_) | Want::Near { .. } => "fast-path request",
         },
-        Body::Answer(_) => "answer",
+        Body::Answer(_) => "repair response",
         Body::Members(_) => "members",
         Body::Share(_) => "share",
         Body::Combined(..) => "combined",
@@ -348,11 +357,11 @@ fn kind(body: &Body) -> &'static str {
         Body::Handover(_) => "handover",
         Body::SnapshotDue => "snapshot due",
         Body::Link(_) => "link",
-        Body::Near(_) => "brief answer",
+        Body::Near(_) => "fast-path response",
     }
 }
 
-/// All that can be read from a replica.
+/// Reads every key and value from `replica`.
 async fn contents(replica: &Replica) -> Result<Contents> {
     let mut contents = Contents::new();
     let mut query = "limit=1000".to_owned();
@@ -374,7 +383,7 @@ async fn contents(replica: &Replica) -> Result<Contents> {
     }
 }
 
-/// The JSON body of a read, which must succeed.
+/// Sends a GET request and returns its JSON body. Fails unless the status is 200.
 pub async fn get(replica: &Replica, path: &str) -> Result<Value> {
     body(replica, request("GET", path, "")).await
 }
@@ -397,12 +406,12 @@ fn request(method: &str, path: &str, body: &str) -> Request {
     }
 }
 
-/// A writing request.
+/// Builds a POST request.
 pub fn post(path: &str, body: &str) -> Request {
     request("POST", path, body)
 }
 
-/// A header of an answer.
+/// Returns the value of the response header `name`.
 pub fn header<'r>(response: &'r Response, name: &str) -> Option<&'r str> {
     response.headers.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
 }

@@ -1,4 +1,4 @@
-//! The earlier components that the tests are told of.
+//! Loads the earlier components that xtask builds for the upgrade tests.
 
 use std::env;
 use std::fs;
@@ -13,24 +13,25 @@ use serde::Deserialize;
 use crate::cluster::{Cluster, Side, config, get};
 use crate::stories::play;
 
-/// Names their files, separated as in `PATH`; each stands in a folder named after its commit.
+/// Environment variable that lists the component files, separated as in `PATH`. Each file is in a
+/// directory named after its commit.
 const VARIABLE: &str = "DAYFLY_TEST_EARLIER";
 
-/// An earlier component, beside the present one.
+/// A component built from an earlier commit, compiled on first use.
 pub struct Earlier {
-    /// The full name of its commit.
+    /// The full commit hash.
     pub commit: String,
     file: PathBuf,
     runtime: OnceLock<Result<Runtime, String>>,
     has_all_features: OnceLock<bool>,
 }
 
-/// What `tests/upgrade.toml` says of a commit.
+/// An entry in `tests/upgrade.toml`, which describes a commit that is always tested.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Pin {
     commit: String,
-    /// The first byte of its frames.
+    /// The wire format version, which is the first byte of the component's frames.
     pub wire: u8,
     /// The expected result of [`Earlier::has_all_features`], which selects the tests.
     pub all_features: bool,
@@ -44,10 +45,10 @@ struct Pins {
 }
 
 impl Earlier {
-    /// All that the tests are told of.
+    /// Returns the components listed in `DAYFLY_TEST_EARLIER`.
     ///
     /// # Errors
-    /// None, with what to run.
+    /// Fails if the variable is unset or names a missing file.
     pub fn told() -> Result<Vec<Self>> {
         let told = env::var_os(VARIABLE).with_context(|| {
             format!("{VARIABLE} names no earlier component: run `cargo xtask upgrade`, which builds some, or `cargo xtask test --all`")
@@ -59,17 +60,18 @@ impl Earlier {
 
     fn at(file: PathBuf) -> Result<Self> {
         let commit = file.parent().and_then(Path::file_name).and_then(|name| name.to_str());
-        let commit = commit.with_context(|| format!("{} stands in no folder named after a commit", file.display()))?;
+        let commit =
+            commit.with_context(|| format!("{} is not in a directory named after a commit", file.display()))?;
         ensure!(file.is_file(), "there is no {}: run `cargo xtask upgrade`", file.display());
         Ok(Self { commit: commit.to_owned(), runtime: OnceLock::new(), has_all_features: OnceLock::new(), file })
     }
 
-    /// What tests are called after.
+    /// Returns the abbreviated commit hash, which prefixes the test names.
     pub fn short_name(&self) -> &str {
         self.commit.get(..7).unwrap_or(&self.commit)
     }
 
-    /// What is known of it, if it is one of those that are tested always.
+    /// Returns this commit's entry in `tests/upgrade.toml`, if it has one.
     pub fn pin(&self) -> Result<Option<Pin>> {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("upgrade.toml");
         let pins: Pins = toml::from_str(&fs::read_to_string(path)?)?;
@@ -79,8 +81,10 @@ impl Earlier {
         Ok(pins.earlier.into_iter().find(|pin| pin.commit == self.commit))
     }
 
-    /// Whether it has TTLs, idempotency keys, folding, views and triggers. Triggers came last, so
-    /// the first call, which must be made outside of Tokio, starts a replica and lists them.
+    /// Returns whether the component has TTLs, idempotency keys, folding, views and triggers.
+    ///
+    /// Triggers were added last, so the first call starts a replica and tries to list them. That
+    /// call must be made outside a Tokio runtime.
     pub fn has_all_features(&self) -> Result<bool> {
         if let Some(known) = self.has_all_features.get() {
             return Ok(*known);
@@ -94,7 +98,7 @@ impl Earlier {
         Ok(*self.has_all_features.get_or_init(|| has_triggers))
     }
 
-    /// Whether git reports no change to the component's sources since this commit.
+    /// Returns whether the component's sources are unchanged since this commit, according to git.
     pub fn has_current_sources(&self) -> Result<bool> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("the tests are not in a workspace")?;
         let mut git = Command::new("git");
@@ -103,7 +107,7 @@ impl Earlier {
         Ok(git.status().context("cannot run git")?.success())
     }
 
-    /// The compiled component of a side.
+    /// Returns the compiled component for `side`.
     pub fn runtime(&self, side: Side) -> Result<Runtime> {
         if side == Side::Present {
             return dayfly_tests::component::runtime();
@@ -111,7 +115,7 @@ impl Earlier {
         let compile = || {
             let bytes = fs::read(&self.file).map_err(|error| format!("{}: {error}", self.file.display()))?;
             let runtime = Runtime::new(&bytes, Limits { instances: 200, call_ms: 30_000, ..Limits::default() });
-            runtime.map_err(|error| format!("the present engine cannot host the component of {}: {error}", self.commit))
+            runtime.map_err(|error| format!("the current engine cannot host the component of {}: {error}", self.commit))
         };
         self.runtime.get_or_init(compile).clone().map_err(|error| anyhow!(error))
     }

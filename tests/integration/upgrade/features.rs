@@ -1,6 +1,7 @@
-//! TTLs, idempotency keys, deletions, views and triggers across a rolling upgrade. Data is written
-//! by one version and then extended, retried or deleted by the other, so these tests cover a change
-//! of representation that takes effect when the last old member has left.
+//! Tests TTLs, idempotency keys, deletions, views and triggers across a rolling upgrade.
+//!
+//! One version writes the data, and the other extends, retries or deletes it. This covers changes
+//! of representation that take effect when the last old member leaves.
 
 use std::time::{Duration, Instant};
 
@@ -22,7 +23,7 @@ const GRACE_MS: u64 = 2_000;
 const EXTENSION_MS: u64 = 3_600_000;
 const POLL: Duration = Duration::from_millis(50);
 
-/// What happens to a cluster of both versions.
+/// The order of upgrade steps relative to the TTL deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Plan {
     /// The old replicas leave, then TTLs are extended, then the original deadline passes.
@@ -33,7 +34,8 @@ pub enum Plan {
     RollBack,
 }
 
-/// Extended TTLs hold, the others expire, and retries take no effect, whichever version wrote them.
+/// Checks that extended TTLs hold, other TTLs expire, and retries have no effect, whichever version
+/// made the original write.
 pub fn ttls_and_retries(earlier: &Earlier, plan: Plan) -> Result<()> {
     play(async {
         for ttl_ms in TTLS_MS {
@@ -56,7 +58,8 @@ async fn before_deadline(
     plan: Plan,
     deadline: u64,
 ) -> Result<Vec<Tenant>> {
-    // Each is named after the versions in the cluster when it is created and when it is updated.
+    // Each tenant is named after the versions in the cluster when it is created and when it is
+    // updated.
     let [old_mixed, old_final, mixed_mixed, mixed_final, final_final] =
         ["old-mixed", "old-final", "mixed-mixed", "mixed-final", "final-final"].map(|name| Tenant { name, deadline });
     old_mixed.create(&old[0]).await?;
@@ -110,8 +113,8 @@ async fn after_deadline(
     cluster.settle().await.map(drop)
 }
 
-/// One write reaches both versions while they are partitioned. It counts once, and still does
-/// after the upgrade.
+/// Checks that a write sent to both versions during a partition counts once, before and after the
+/// upgrade.
 pub fn concurrent_retries(earlier: &Earlier) -> Result<()> {
     play(async {
         let mut cluster = Cluster::new(earlier, config());
@@ -150,8 +153,8 @@ pub fn concurrent_retries(earlier: &Earlier) -> Result<()> {
     })
 }
 
-/// A TTL set before the upgrade is extended after it, while one replica is cut off until after the
-/// original deadline. That replica does not undo the extension.
+/// Checks that a stale replica does not undo a TTL extension. The TTL is set before the upgrade and
+/// extended after it, while that replica is partitioned until past the original deadline.
 pub fn stale_replica(earlier: &Earlier) -> Result<()> {
     play(async {
         for ttl_ms in TTLS_MS {
@@ -182,8 +185,8 @@ pub fn stale_replica(earlier: &Earlier) -> Result<()> {
     })
 }
 
-/// Both versions increment a counter with a sliding TTL until writers are folded, and again after
-/// the upgrade. No increment is lost, and a retry of a folded write does not count.
+/// Checks that folding in a mixed cluster loses no increment of a counter with a sliding TTL, and
+/// that a retry of a folded write is not counted again.
 pub fn folding(earlier: &Earlier) -> Result<()> {
     play(async {
         let mut cluster = Cluster::new(earlier, Config { retention_ms: 6_000, ..config() });
@@ -212,7 +215,7 @@ pub fn folding(earlier: &Earlier) -> Result<()> {
 #[derive(Clone, Copy, Debug)]
 struct Tenant {
     name: &'static str,
-    /// When its TTLs expire unless they are extended, in milliseconds since 1970.
+    /// When the tenant's TTLs expire unless extended, in milliseconds since the Unix epoch.
     deadline: u64,
 }
 
@@ -225,7 +228,7 @@ impl Tenant {
         format!("/v1/data/{data_type}/{}", self.key(key))
     }
 
-    /// The write that is retried after the deadline too. It has no TTL.
+    /// Returns the tenant's write without TTLs, which is also retried after the deadline.
     fn permanent_write(&self) -> Request {
         let operations = json!([
             { "type": "gcounter", "key": self.key("orders"), "increment": 1 },
@@ -269,7 +272,7 @@ impl Tenant {
         await_member(replica, &format!("/v1/triggers/{}", self.key("early")), "state", &json!("done")).await
     }
 
-    /// Extends some TTLs, and deletes some of what the idempotent writes have written.
+    /// Extends some TTLs, and deletes some of the data from the idempotent writes.
     async fn update(&self, replica: &Replica) -> Result<()> {
         let at = self.deadline + EXTENSION_MS;
         let counter = json!({ "type": "gcounter", "increment": 1, "expires_at": at });
@@ -295,7 +298,7 @@ impl Tenant {
         send(replica, &Request { method: "DELETE".into(), headers, ..post(&cancelled, "") }).await.map(drop)
     }
 
-    /// Its keys after the update and the original deadline.
+    /// Returns the tenant's expected keys after the update and the original deadline.
     fn expected(&self) -> Contents {
         let keys = [
             ("gcounter", "orders", json!(1)),
@@ -312,7 +315,7 @@ impl Tenant {
         keys.into_iter().map(|(data_type, key, value)| ((data_type.to_owned(), self.key(key)), value)).collect()
     }
 
-    /// Checks the deadlines, the expired counter, the bound, the waiting trigger and the view.
+    /// Checks the tenant's deadlines, expired counter, bounded counter, pending trigger and view.
     async fn finish(&self, replica: &Replica) -> Result<()> {
         let extended = json!(self.deadline + EXTENSION_MS);
         for (path, deadline) in [
@@ -388,7 +391,7 @@ async fn send(replica: &Replica, request: &Request) -> Result<Response> {
     }
 }
 
-/// Waits until one member of the response to a read has this value.
+/// Polls `path` until the JSON field `member` of the response equals `expected`.
 async fn await_member(replica: &Replica, path: &str, member: &str, expected: &Value) -> Result<()> {
     let timeout = Instant::now() + TIMEOUT;
     loop {

@@ -1,9 +1,9 @@
-//! Clients that write to whichever replica, and what must be there in the end.
+//! A write workload for mixed-version clusters, with a model of its expected result.
 //!
-//! Each client writes batches with operations of every type to keys of its own, each batch after the last one: it carries the
-//! token of what it wrote to the next replica, which may be of the other version. So what its keys hold in the end follows from
-//! the number of its batches. To shared keys all write at once; what only adds up is known there too, and of what is contended it
-//! is known that all replicas show the same.
+//! Each client sends batches with operations of every type, one after another. It passes its
+//! session token to the next replica, which may run the other version, so the values of its private
+//! keys follow from its number of batches. All clients also write to shared keys. Commutative
+//! updates there have a predictable result. For contended keys, only convergence is checked.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,30 +20,33 @@ use tokio::task::JoinHandle;
 
 use crate::cluster::{Contents, header, post};
 
-/// How many clients write at once.
+/// Number of concurrent clients.
 const CLIENTS: u64 = 3;
-/// A client waits so long after each batch.
+/// Pause after each batch.
 const PAUSE: Duration = Duration::from_millis(10);
-/// The key that clients write to at once with an outcome that nobody can foresee.
+/// The name of the keys whose value depends on the order of concurrent writes, and is not
+/// predicted.
 pub const CONTENDED: &str = "contended";
 
-/// The replicas that are written to. While one is written to it is not taken out, so that nothing is left in doubt.
+/// The replicas that clients write to. A write holds the read lock, so a replica is never removed
+/// while a write's outcome is unknown.
 #[derive(Clone, Default)]
 pub struct Targets(Arc<RwLock<Vec<Replica>>>);
 
 impl Targets {
-    /// Has a replica written to.
+    /// Starts sending writes to `replica`.
     pub async fn add(&self, replica: &Replica) {
         self.0.write().await.push(replica.clone());
     }
 
-    /// Has it written to no more; all that was written to it is confirmed when this returns.
+    /// Stops sending writes to `replica`. When this returns, all writes sent to it have been
+    /// acknowledged.
     pub async fn remove(&self, replica: &Replica) {
         self.0.write().await.retain(|other| other.name() != replica.name());
     }
 }
 
-/// How far each client has come, over all its loads.
+/// The progress of each client, from which the expected contents are computed.
 #[derive(Clone, Debug, Default)]
 pub struct Written {
     clients: Vec<Client>,
@@ -58,12 +61,12 @@ struct Client {
 }
 
 impl Written {
-    /// Nothing yet.
+    /// Creates clients that have not written yet.
     pub fn new() -> Self {
         Self { clients: Vec::new() }.of_others()
     }
 
-    /// Nothing yet, of other clients than these.
+    /// Creates new clients whose numbers, and therefore private keys, differ from those in `self`.
     pub fn of_others(&self) -> Self {
         let first = self.clients.iter().map(|client| client.number + 1).max().unwrap_or(0);
         let others = (first..first + CLIENTS).map(|number| Client { number, ..Client::default() });
@@ -81,12 +84,12 @@ impl Written {
         self.clients.iter().any(|client| client.has_ttls_and_retries)
     }
 
-    /// What these clients and others have written.
+    /// Returns the combined progress of these clients and `others`.
     pub fn and(&self, others: &Self) -> Self {
         Self { clients: self.clients.iter().chain(&others.clients).cloned().collect() }
     }
 
-    /// Has each client write so many batches more.
+    /// Makes each client write `rounds` more batches, and waits for them.
     pub async fn write(&mut self, targets: &Targets, rounds: u64) -> Result<()> {
         let until: Vec<u64> = self.clients.iter().map(|client| client.rounds + rounds).collect();
         let clients = std::mem::take(&mut self.clients).into_iter().zip(until);
@@ -97,7 +100,7 @@ impl Written {
         Ok(())
     }
 
-    /// Begins to write, until it is ended.
+    /// Starts writing in the background until the returned load is stopped.
     pub fn begin(self, targets: &Targets) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
         let writing = self.clients.into_iter().map(|client| {
@@ -108,27 +111,27 @@ impl Written {
         Load { stop, writing }
     }
 
-    /// How many batches were written.
+    /// Returns the total number of batches written.
     pub fn rounds(&self) -> u64 {
         self.clients.iter().map(|client| client.rounds).sum()
     }
 
-    /// Compares what a replica shows with what was written.
+    /// Compares `contents` with the expected result of all writes.
     ///
     /// # Errors
-    /// Says what differs, the first few.
+    /// Lists up to five keys that differ.
     pub fn compare(&self, name: &str, contents: &Contents) -> Result<()> {
         let expected = self.expected();
         let missing = expected.iter().filter(|(key, value)| contents.get(*key) != Some(*value));
         let missing = missing.map(|(key, value)| format!("{key:?} is {:?} in place of {value}", contents.get(key)));
         let surplus = contents.keys().filter(|key| !expected.contains_key(*key) && key.1 != CONTENDED);
-        let surplus = surplus.map(|key| format!("{key:?} is too much"));
+        let surplus = surplus.map(|key| format!("{key:?} is unexpected"));
         let differences: Vec<String> = missing.chain(surplus).take(5).collect();
-        ensure!(differences.is_empty(), "{name} does not show what was written: {}", differences.join("; "));
+        ensure!(differences.is_empty(), "{name} differs from the expected contents: {}", differences.join("; "));
         Ok(())
     }
 
-    /// All keys with their values, but for what is contended.
+    /// Returns the expected value of every key except the contended ones.
     fn expected(&self) -> Contents {
         let mut expected: Contents = self.clients.iter().flat_map(Client::expected).collect();
         let most = self.clients.iter().map(|client| client.rounds).max().unwrap_or(0);
@@ -155,14 +158,14 @@ impl Written {
     }
 }
 
-/// Clients that write.
+/// A handle to clients that are writing in the background.
 pub struct Load {
     stop: Arc<AtomicBool>,
     writing: Vec<JoinHandle<Result<Client>>>,
 }
 
 impl Load {
-    /// Ends it, and tells what was written. A client that failed says why.
+    /// Stops the clients and returns their progress, or the error of a client that failed.
     pub async fn end(self) -> Result<Written> {
         self.stop.store(true, Ordering::SeqCst);
         Ok(Written { clients: joined(self.writing).await? })
@@ -201,7 +204,7 @@ impl Client {
         let until = Instant::now() + TIMEOUT;
         loop {
             let targets = targets.0.read().await;
-            ensure!(!targets.is_empty(), "there is nobody to write to");
+            ensure!(!targets.is_empty(), "there is no replica to write to");
             let replica = &targets[turn as usize % targets.len()];
             let response = replica.invoke(request.clone()).await.with_context(|| replica.name().to_owned())?;
             let text = String::from_utf8_lossy(&response.body);
@@ -211,11 +214,11 @@ impl Client {
                     self.token = Some(token.to_owned());
                     return Ok(turn);
                 }
-                // It has not heard yet of what this client wrote elsewhere.
+                // This replica has not received the client's earlier writes yet.
                 503 if text.contains("\"not_yet\"") => {
-                    ensure!(Instant::now() < until, "{} does not get to know what was written", replica.name());
+                    ensure!(Instant::now() < until, "{} never received the client's earlier writes", replica.name());
                 }
-                status => bail!("{} answers a write with {status} {text}", replica.name()),
+                status => bail!("{} responded to a write with {status} {text}", replica.name()),
             }
             drop(targets);
             tokio::time::sleep(PAUSE).await;
@@ -237,7 +240,8 @@ impl Client {
         request
     }
 
-    /// Extends the TTL of a shared counter, a set element and a map field. None expires in a test.
+    /// Returns operations that extend the TTL of a shared counter, a set element and a map field.
+    /// None of them expires during a test.
     fn ttl_extensions(&self) -> [Value; 3] {
         let (own, ttl) = (format!("sliding/{}", self.number), 3_600);
         [
@@ -255,7 +259,8 @@ impl Client {
         format!("passing/{} {round}", self.number)
     }
 
-    /// Operations of every type. What a round adds, the next but one removes.
+    /// Returns a batch with operations of every type. Items that a round adds are removed two
+    /// rounds later.
     fn batch(&self, round: u64) -> Value {
         let (own, now, old) = (self.number.to_string(), round as i64, round as i64 - 2);
         let flag = if round % 2 == 1 { "enable" } else { "disable" };
@@ -300,7 +305,7 @@ impl Client {
         ])
     }
 
-    /// What this client's own keys hold after all its rounds.
+    /// Returns the expected values of this client's private keys after all its rounds.
     fn expected(&self) -> BTreeMap<(String, String), Value> {
         let (own, rounds) = (self.number.to_string(), self.rounds as i64);
         let mut expected = BTreeMap::new();
@@ -311,7 +316,8 @@ impl Client {
             expected.insert((data_type.to_owned(), key.to_owned()), value);
         };
         let sum = sum_to(self.rounds);
-        // Sets read in the order of their elements' texts; what was added in the last two rounds is still there.
+        // Sets are sorted by the text of their elements. The items of the last two rounds are not
+        // removed yet.
         let in_order = |from: i64| {
             let mut elements: Vec<i64> = (from.max(1)..=rounds).collect();
             elements.sort_by_key(i64::to_string);

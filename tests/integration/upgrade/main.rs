@@ -1,6 +1,8 @@
-//! Rolling upgrades: replicas of an earlier component and of the present one in one cluster, driven by the engine over its bus.
-//! Both are real components in wasmtime. `cargo xtask test --all` and `cargo xtask upgrade` build the earlier ones, from the commits
-//! that `tests/upgrade.toml` or the command line names, and tell them by `DAYFLY_TEST_EARLIER`. One test a commit and story.
+//! Tests rolling upgrades, with an earlier component and the current one running under Wasmtime in
+//! one in-process cluster. There is one test per commit and scenario.
+//!
+//! `cargo xtask test --all` and `cargo xtask upgrade` build the earlier components from the commits
+//! in `tests/upgrade.toml` or on the command line, and list them in `DAYFLY_TEST_EARLIER`.
 
 mod cluster;
 mod earlier;
@@ -24,7 +26,7 @@ use crate::features::Plan;
 
 fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
-    // Replicas wait more than they work.
+    // The tests mostly wait, so run several at once even on a small machine.
     arguments.test_threads.get_or_insert(4);
     if !services::are_requested(&arguments) {
         return libtest_mimic::run(
@@ -35,16 +37,18 @@ fn main() -> ExitCode {
     }
     let trials = match all_trials() {
         Ok(trials) => trials,
-        // Not silence: a suite without these tests must not pass.
+        // Report the error as a failing test, so that the suite cannot pass without the upgrade
+        // tests.
         Err(error) => {
             let text = format!("{error:#}");
-            vec![Trial::test("earlier_components_are_told", move || Err(Failed::from(text)))]
+            vec![Trial::test("earlier_components_are_available", move || Err(Failed::from(text)))]
         }
     };
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
-/// Which tests apply depends on each component's features, so all are compiled first, in parallel.
+/// Returns the tests for all earlier components. The selection depends on each component's
+/// features, so all are compiled first, in parallel.
 fn all_trials() -> Result<Vec<Trial>> {
     let components: Vec<Arc<Earlier>> = Earlier::told()?.into_iter().map(Arc::new).collect();
     thread::scope(|scope| {
@@ -55,7 +59,7 @@ fn all_trials() -> Result<Vec<Trial>> {
     })
 }
 
-/// All stories with one earlier component.
+/// Returns the tests that apply to one earlier component.
 fn trials(earlier: &Arc<Earlier>) -> Result<Vec<Trial>> {
     use Side::{Earlier as Before, Present as Now};
     let trial = |name: &str, story: fn(&Earlier) -> Result<()>| {
@@ -81,21 +85,21 @@ fn trials(earlier: &Arc<Earlier>) -> Result<Vec<Trial>> {
         ]
     } else {
         vec![
-            trial("what_earlier_would_drop_is_refused", stories::formats),
+            trial("writes_that_earlier_cannot_decode_are_rejected", stories::formats),
             trial("folding_waits_until_earlier_is_gone", stories::folding),
         ]
     };
     trials.extend([
-        trial("is_the_component_that_its_pin_says", stories::is_pinned),
-        trial("present_is_filled_by_earlier", |earlier| stories::newcomers(earlier, Before)),
-        trial("earlier_is_filled_by_present", |earlier| stories::newcomers(earlier, Now)),
+        trial("component_matches_its_pin", stories::is_pinned),
+        trial("current_bootstraps_from_earlier", |earlier| stories::newcomers(earlier, Before)),
+        trial("earlier_bootstraps_from_current", |earlier| stories::newcomers(earlier, Now)),
         trial("losses_are_repaired_both_ways", stories::losses),
         trial("frozen_replicas_catch_up", stories::freezes),
         trial("combiners_of_both_take_turns", stories::combiners),
-        trial("checkpoints_go_to_present_and_back", |earlier| stories::checkpoints(earlier, Before)),
+        trial("checkpoints_go_to_current_and_back", |earlier| stories::checkpoints(earlier, Before)),
         trial("checkpoints_go_to_earlier_and_back", |earlier| stories::checkpoints(earlier, Now)),
-        trial("present_reads_the_log_of_earlier", |earlier| stories::log(earlier, Before)),
-        trial("earlier_reads_the_log_of_present", |earlier| stories::log(earlier, Now)),
+        trial("current_reads_the_log_of_earlier", |earlier| stories::log(earlier, Before)),
+        trial("earlier_reads_the_log_of_current", |earlier| stories::log(earlier, Now)),
         trial("upgrade_one_by_one", |earlier| stories::rolling(earlier, Before, stories::DIRECT)),
         trial("upgrade_one_by_one_combined", |earlier| stories::rolling(earlier, Before, stories::COMBINED)),
         trial("roll_back_one_by_one", |earlier| stories::rolling(earlier, Now, stories::DIRECT)),

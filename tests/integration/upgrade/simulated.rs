@@ -1,5 +1,6 @@
-//! The simulation of all features (`tests/simulation/src/features.rs`) with a rolling upgrade from
-//! an earlier component. `DAYFLY_FIRST_SEED` selects the seeds, and a tenth of `DAYFLY_SEEDS` run.
+//! Runs the simulation of all features (`tests/simulation/src/features.rs`) through a rolling
+//! upgrade from an earlier component. It uses a tenth of `DAYFLY_SEEDS` seeds, starting at
+//! `DAYFLY_FIRST_SEED`.
 
 use std::env;
 use std::path::Path;
@@ -79,7 +80,8 @@ struct EarlierLife {
     instance: Instance,
     clock: VirtualClock,
     name: String,
-    /// The model only needs this to change when the replica discards its state.
+    /// A counter that changes when the replica discards its state, which is all that the model
+    /// needs.
     incarnation: u64,
 }
 
@@ -178,7 +180,7 @@ impl Life for EarlierLife {
     }
 
     fn reconnected(&mut self) {
-        // A trap also fails the next call, which reports it.
+        // Ignore a trap here: it also fails the next call, which reports it.
         self.instance.reconnected().ok();
     }
 }

@@ -1,4 +1,5 @@
-//! Stored state that passes between versions without any peer.
+//! Tests that each version loads the checkpoints that the other wrote to a bucket, with no peer
+//! running.
 
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use crate::cluster::{Side, get, post};
 use crate::earlier::Earlier;
 use crate::stories::play;
 
-/// The versions take turns at one bucket. Each overwrites and removes what the other has stored.
+/// Alternates the two versions on one bucket. Each overwrites and removes data that the other
+/// stored.
 pub fn shared_bucket(earlier: &Earlier) -> Result<()> {
     play(async {
         let (bucket, mut expected) = (Arc::new(MemoryObjects::default()), None);

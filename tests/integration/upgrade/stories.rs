@@ -1,5 +1,5 @@
-//! What a cluster of both components goes through. In each story nothing that was confirmed is lost, all replicas are equal in
-//! the end, and nobody has dropped a frame as broken or of an unknown version.
+//! Scenarios for a cluster of both versions. Each checks that no acknowledged write is lost, that
+//! all replicas converge, and that no replica drops a frame as broken or of an unknown version.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -17,18 +17,19 @@ use crate::cluster::{Cluster, Side, config, post};
 use crate::earlier::Earlier;
 use crate::load::{CONTENDED, Targets, Written};
 
-/// What replicas have for everyone they send to everyone.
+/// A `combine_above` value at which these small clusters broadcast directly.
 pub const DIRECT: u32 = 32;
-/// It goes through the combiner, however few are awake.
+/// A `combine_above` value that sends all deltas through the combiner.
 pub const COMBINED: u32 = 0;
 
-/// Batches of each client: some, and more dots than a sketch tells or a frame holds.
+/// Batches per client for a small difference. `MANY` creates more dots than fit in a sketch or a
+/// frame.
 const FEW: u64 = 3;
 const MANY: u64 = 60;
 /// How long clients write between two steps of an upgrade.
 const STEP: Duration = Duration::from_millis(200);
 
-/// Runs a story on the shared Tokio runtime.
+/// Runs a scenario on the shared Tokio runtime.
 pub fn play<T>(story: impl Future<Output = Result<T>>) -> Result<T> {
     static TOKIO: OnceLock<Result<Tokio, String>> = OnceLock::new();
     let made = TOKIO.get_or_init(|| {
@@ -37,7 +38,8 @@ pub fn play<T>(story: impl Future<Output = Result<T>>) -> Result<T> {
     made.as_ref().map_err(|error| anyhow!("no runtime: {error}"))?.block_on(story)
 }
 
-/// Has these replicas written to, and compares the cluster with all that was written.
+/// Writes `rounds` batches per client to `replicas`, then checks the cluster against all writes so
+/// far.
 async fn write(cluster: &Cluster<'_>, written: &mut Written, replicas: &[&Replica], rounds: u64) -> Result<()> {
     let targets = Targets::default();
     for replica in replicas {
@@ -51,28 +53,30 @@ async fn compare(cluster: &Cluster<'_>, written: &Written) -> Result<()> {
     written.compare("the cluster", &cluster.settle().await?)
 }
 
-/// What is told to be an earlier component is one, and speaks the version that its pin says.
+/// Checks that the earlier component differs from the current one, and has the features and wire
+/// version in its pin.
 pub fn is_pinned(earlier: &Earlier) -> Result<()> {
     let [before, now] = [Side::Earlier, Side::Present].map(|side| earlier.runtime(side));
     let (before, now) = (before?, now?);
-    // Another commit may differ in nothing that is compiled.
+    // Skip unpinned commits, which may compile to the same component as this checkout.
     let Some(pin) = earlier.pin()? else { return Ok(()) };
-    // They are equal only from a release until the first change to the component.
+    // The two components are identical only between a release and the next change to the component.
     let is_distinct = before.component_hash() != now.component_hash();
-    ensure!(is_distinct || earlier.has_current_sources()?, "the pinned component is the present one");
+    ensure!(is_distinct || earlier.has_current_sources()?, "the pinned component equals the current one");
     ensure!(earlier.has_all_features()? == pin.all_features, "the component's features differ from its pin");
     play(async {
         let mut cluster = Cluster::new(earlier, config());
         let replica = cluster.start(Side::Earlier).await?;
         let frames = cluster.frames(&replica);
-        ensure!(!frames.is_empty(), "it has sent nothing that the present one can decode");
+        ensure!(!frames.is_empty(), "the earlier component sent no frames");
         let other = frames.iter().find(|body| body.first() != Some(&pin.wire));
-        ensure!(other.is_none(), "its pin says version {} of the wire, and it sent {other:?}", pin.wire);
+        ensure!(other.is_none(), "the pin has wire version {}, but the component sent {other:?}", pin.wire);
         Ok(())
     })
 }
 
-/// What an earlier version would drop with the rest of its frame is refused while one is there, asleep or awake.
+/// Checks that operations which an earlier version cannot decode are rejected while it is a member,
+/// since it would drop the whole frame.
 pub fn formats(earlier: &Earlier) -> Result<()> {
     play(async {
         let mut cluster = Cluster::new(earlier, config());
@@ -101,14 +105,15 @@ pub fn formats(earlier: &Earlier) -> Result<()> {
             let text = String::from_utf8_lossy(&refused.body);
             ensure!(refused.status == 409 && text.contains("needs_upgrade") && text.contains(before.name()), "{text}");
         }
-        // Nothing of it was sent: the earlier one has dropped no frame, and both are empty.
+        // The rejected writes must not be sent: the earlier replica dropped no frame, and both are
+        // empty.
         ensure!(cluster.settle().await?.is_empty(), "something was written");
         ensure!(cluster.count(&now, "lease") + cluster.count(&now, "delta") == 0, "something was sent");
         before.leave().await;
         for request in &requests {
             let until = Instant::now() + TIMEOUT;
             while now.invoke(request.clone()).await?.status >= 300 {
-                ensure!(Instant::now() < until, "{} is refused still", request.path);
+                ensure!(Instant::now() < until, "{} is still rejected", request.path);
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }
@@ -116,7 +121,7 @@ pub fn formats(earlier: &Earlier) -> Result<()> {
     })
 }
 
-/// Nothing is folded while an earlier version is a member, awake or frozen.
+/// Checks that nothing is folded while an earlier version is a member, whether awake or frozen.
 pub fn folding(earlier: &Earlier) -> Result<()> {
     const RETENTION: Duration = Duration::from_secs(6);
     play(async {
@@ -145,7 +150,8 @@ pub fn folding(earlier: &Earlier) -> Result<()> {
     })
 }
 
-/// A replica is filled by one of the other version, takes over, and fills one of the first again.
+/// Bootstraps a replica from the other version, then bootstraps a replica of the first version from
+/// it.
 pub fn newcomers(earlier: &Earlier, founder: Side) -> Result<()> {
     play(async {
         let mut cluster = Cluster::new(earlier, config());
@@ -154,19 +160,19 @@ pub fn newcomers(earlier: &Earlier, founder: Side) -> Result<()> {
         write(&cluster, &mut written, &[&first], MANY).await?;
         let second = cluster.start(founder.other()).await?;
         compare(&cluster, &written).await?;
-        ensure!(cluster.count(&first, "answer") > 1, "it was filled in one piece");
+        ensure!(cluster.count(&first, "repair response") > 1, "the bootstrap took only one response");
         write(&cluster, &mut written, &[&first, &second], FEW).await?;
         cluster.kill(&first).await?;
         write(&cluster, &mut written, &[&second], FEW).await?;
         let third = cluster.start(founder).await?;
         compare(&cluster, &written).await?;
-        ensure!(cluster.count(&second, "answer") > 1, "it was filled in one piece");
+        ensure!(cluster.count(&second, "repair response") > 1, "the bootstrap took only one response");
         write(&cluster, &mut written, &[&second, &third], FEW).await?;
-        cluster.check_said(&["wake", "delta", "ask for all", "answer", "members"])
+        cluster.check_said(&["wake", "delta", "full request", "repair response", "members"])
     })
 }
 
-/// Each side misses frames of the other, few and many, and is told what it lacks.
+/// Checks that each version repairs both small and large losses of the other's frames.
 pub fn losses(earlier: &Earlier) -> Result<()> {
     play(async {
         let mut cluster = Cluster::new(earlier, config());
@@ -175,20 +181,21 @@ pub fn losses(earlier: &Earlier) -> Result<()> {
         write(&cluster, &mut written, &[&before, &now], FEW).await?;
         for rounds in [1, MANY] {
             for (lacks, has) in [(&before, &now), (&now, &before)] {
-                let (asked, answered) = (asked(&cluster, lacks), cluster.count(has, "answer"));
+                let (asked, answered) = (asked(&cluster, lacks), cluster.count(has, "repair response"));
                 cluster.part(&[lacks, has]);
                 let apart = Targets::default();
                 apart.add(has).await;
                 written.write(&apart, rounds).await?;
                 cluster.heal();
-                // The next frame tells of a root that the other has not.
+                // The next frame carries a state digest that differs from the receiver's, which
+                // starts a repair.
                 written.write(&apart, 1).await?;
                 compare(&cluster, &written).await?;
-                ensure!(self::asked(&cluster, lacks) > asked, "{} has not asked", lacks.name());
-                ensure!(cluster.count(has, "answer") > answered, "{} has not answered", has.name());
+                ensure!(self::asked(&cluster, lacks) > asked, "{} sent no repair request", lacks.name());
+                ensure!(cluster.count(has, "repair response") > answered, "{} sent no repair response", has.name());
             }
         }
-        // Both write while they do not hear each other.
+        // Both replicas write during a partition.
         cluster.part(&[&before, &now]);
         let [left, right] = [Targets::default(), Targets::default()];
         left.add(&before).await;
@@ -201,15 +208,15 @@ pub fn losses(earlier: &Earlier) -> Result<()> {
         written.write(&left, 1).await?;
         let contents = cluster.settle().await?;
         written.and(&others).compare("the cluster", &contents)?;
-        cluster.check_said(&["ask by sketch", "ask by description", "answer"])
+        cluster.check_said(&["sketch request", "description request", "repair response"])
     })
 }
 
 fn asked(cluster: &Cluster<'_>, replica: &Replica) -> usize {
-    ["ask for all", "ask by sketch", "ask by description"].map(|kind| cluster.count(replica, kind)).iter().sum()
+    ["full request", "sketch request", "description request"].map(|kind| cluster.count(replica, kind)).iter().sum()
 }
 
-/// A frozen replica of each version finds what the other wrote meanwhile.
+/// Checks that a frozen replica of each version catches up with the other's writes.
 pub fn freezes(earlier: &Earlier) -> Result<()> {
     play(async {
         let mut cluster = Cluster::new(earlier, config());
@@ -217,7 +224,7 @@ pub fn freezes(earlier: &Earlier) -> Result<()> {
         let (before, now) = (cluster.start(Side::Earlier).await?, cluster.start(Side::Present).await?);
         write(&cluster, &mut written, &[&before, &now], FEW).await?;
         for (frozen, awake) in [(&before, &now), (&now, &before)] {
-            // What is in its inbox when it thaws, and what is not.
+            // Test with the buffered frames delivered on thaw, and with them lost.
             for is_lost in [false, true] {
                 cluster.freeze(frozen).await?;
                 write(&cluster, &mut written, &[awake], FEW).await?;
@@ -225,7 +232,8 @@ pub fn freezes(earlier: &Earlier) -> Result<()> {
                     cluster.part(&[frozen, awake]);
                 }
                 cluster.thaw(frozen).await?;
-                // Lost is what is delivered now; heard again is what comes after the first answer.
+                // A status request lets the replica drain its inbox while frames are dropped,
+                // before the partition heals.
                 cluster.status(frozen.name()).await?;
                 cluster.heal();
                 write(&cluster, &mut written, &[frozen, awake], FEW).await?;
@@ -235,7 +243,7 @@ pub fn freezes(earlier: &Earlier) -> Result<()> {
     })
 }
 
-/// The combiner is of each version in turn, and is killed in the midst of writes.
+/// Makes each version the combiner in turn, and kills it while clients are writing.
 pub fn combiners(earlier: &Earlier) -> Result<()> {
     play(async {
         let mut cluster = Cluster::new(earlier, Config { combine_above: COMBINED, ..config() });
@@ -248,7 +256,7 @@ pub fn combiners(earlier: &Earlier) -> Result<()> {
         }
         let mut written = Written::new().with_ttls_and_retries(earlier.has_all_features()?);
         for turn in 0..4 {
-            let (side, combiner) = waiting.pop_front().context("somebody is left")?;
+            let (side, combiner) = waiting.pop_front().context("no replica is left")?;
             written.write(&targets, FEW).await?;
             let load = written.begin(&targets);
             tokio::time::sleep(STEP).await;
@@ -269,13 +277,13 @@ pub fn combiners(earlier: &Earlier) -> Result<()> {
     })
 }
 
-/// What one version has stored another starts from, with nobody else there, and the first again from what that has stored.
+/// Passes a checkpoint from one version to the other and back, with no peer running.
 pub fn checkpoints(earlier: &Earlier, first: Side) -> Result<()> {
     play(async {
         let vault = Arc::new(MemoryVault::default());
         let mut written = Written::new();
         for side in [first, first.other(), first] {
-            // Each time a bus on which nobody is.
+            // Use a new broker each time, so that the data can only come from the checkpoint.
             let mut cluster = Cluster::new(earlier, config());
             let replica = cluster.start_stored(side, &vault).await?;
             compare(&cluster, &written).await?;
@@ -286,11 +294,11 @@ pub fn checkpoints(earlier: &Earlier, first: Side) -> Result<()> {
     })
 }
 
-/// All of one version die, and one of the other reads the broker's log, of which the beginning is forgotten: what that told is
-/// in a snapshot only.
+/// Kills the only replica, and bootstraps the other version from the broker log. The start of the
+/// log has been trimmed, so the earliest writes exist only in a snapshot.
 pub fn log(earlier: &Earlier, writer: Side) -> Result<()> {
     const LOG_BYTES: u64 = 16 << 20;
-    // A snapshot is due when a quarter of the log is new.
+    // A snapshot is due each time a quarter of the log has been written.
     const SNAPSHOTS: u64 = 4;
     const LARGE_BYTES: u64 = 60_000;
     const LARGE_A_SNAPSHOT: u64 = LOG_BYTES / SNAPSHOTS / LARGE_BYTES + 5;
@@ -318,7 +326,8 @@ pub fn log(earlier: &Earlier, writer: Side) -> Result<()> {
     })
 }
 
-/// Replicas of one version are replaced by those of the other, one by one and in different ways, while clients write.
+/// Replaces the replicas of one version with the other one by one, by shutdown or kill, while
+/// clients write.
 pub fn rolling(earlier: &Earlier, from: Side, combine_above: u32) -> Result<()> {
     const REPLICAS: usize = 3;
     play(async {
@@ -338,7 +347,7 @@ pub fn rolling(earlier: &Earlier, from: Side, combine_above: u32) -> Result<()> 
             let new = cluster.start(from.other()).await?;
             targets.add(&new).await;
             tokio::time::sleep(STEP).await;
-            // Whoever is to go next, and then the new one, sleeps for a while.
+            // Briefly freeze the replica that is about to leave, and then the new one.
             for sleeper in [leaving, &new] {
                 targets.remove(sleeper).await;
                 cluster.freeze(sleeper).await?;
@@ -363,6 +372,6 @@ pub fn rolling(earlier: &Earlier, from: Side, combine_above: u32) -> Result<()> 
         cluster.check_members().await?;
         let sent: &[&str] = if combine_above == COMBINED { &["share", "combined"] } else { &["wake", "delta"] };
         cluster.check_said(sent)?;
-        cluster.check_said(&["answer"])
+        cluster.check_said(&["repair response"])
     })
 }
