@@ -1,6 +1,7 @@
 #!/bin/sh
-# Runs rustc, and compiles test programs without optimisation. What they link and start stays optimised.
-# Cargo's profiles cannot tell a package's tests from its library, and optimising tests takes longer than running them.
+# rustc wrapper that compiles test binaries without optimisation. The libraries that they link and
+# the binaries that they start stay optimised. Optimising tests takes longer than running them, and
+# Cargo profiles cannot configure a package's tests separately from its library.
 for argument; do
     [ "$argument" = --test ] && exec "$@" -C opt-level=0
 done

@@ -1,5 +1,5 @@
-//! What built components must be, whatever they do: their contract, their imports, their bytes. The tests print what
-//! Rust's test harness prints, and are counted as its tests are.
+//! Checks built WebAssembly components: their WIT, their imports, and that they embed no local
+//! paths. Results are printed and counted like libtest's.
 
 use std::fs;
 
@@ -9,22 +9,22 @@ use wit_component::{DecodedWasm, WitPrinter};
 use crate::tally::Tally;
 use crate::workspace::Workspace;
 
-/// The replica component's own WIT, as printed, in the checkout.
+/// Path of the golden file with the replica component's WIT, relative to the workspace root.
 pub const REPLICA_GOLDEN: &str = "tests/fixtures/golden/component.wit";
 
-/// All that the replica component may import. A host that simulates has a virtual one of each.
+/// The only interfaces that the replica component may import. A simulating host virtualises both.
 pub const REPLICA_IMPORTS: [&str; 2] = ["wasi:clocks/wall-clock", "wasi:random/random"];
 
-/// A component that was built, and what it must be.
+/// A built component and the expectations to check it against.
 pub struct Artifact<'a> {
-    /// What its tests are called after.
+    /// Prefix for the names of the checks in the output.
     pub name: &'static str,
     pub bytes: &'a [u8],
-    /// Its own WIT, as printed, in the checkout.
+    /// Path of the golden file with the component's WIT, relative to the workspace root.
     pub golden: &'static str,
-    /// All that it may import, without versions: interfaces, and packages of which it may import each interface.
+    /// Allowed imports, without versions. A package name allows all interfaces in that package.
     pub imports: &'a [&'a str],
-    /// Beginnings of paths of this machine, none of which may stand in the bytes.
+    /// Path prefixes of the build machine, which must not appear in the component.
     pub machine_paths: &'a [String],
 }
 
@@ -32,8 +32,8 @@ pub fn check(workspace: &Workspace, artifact: &Artifact<'_>, bless: bool, tally:
     type Test<'a> = (&'a str, &'a dyn Fn() -> Result<()>);
     let tests: [Test<'_>; 3] = [
         ("has_the_golden_wit", &|| matches_golden(workspace, artifact, bless)),
-        ("imports_what_it_may_and_nothing_else", &|| imports_are_permitted(artifact)),
-        ("names_no_path_of_this_machine", &|| names_no_path(artifact)),
+        ("has_only_allowed_imports", &|| imports_are_permitted(artifact)),
+        ("contains_no_local_paths", &|| names_no_path(artifact)),
     ];
     let failed_before = tally.failed;
     for (name, test) in tests {
@@ -51,7 +51,7 @@ pub fn check(workspace: &Workspace, artifact: &Artifact<'_>, bless: bool, tally:
     tally.failed == failed_before
 }
 
-/// The component's WIT is the one of the golden file; or, to bless, becomes it.
+/// Compares the component's WIT with the golden file, or overwrites the file if `bless` is set.
 fn matches_golden(workspace: &Workspace, artifact: &Artifact<'_>, bless: bool) -> Result<()> {
     let (printed, golden) = (printed_wit(artifact.bytes)?, artifact.golden);
     let path = workspace.root.join(golden);
@@ -77,10 +77,11 @@ fn printed_wit(bytes: &[u8]) -> Result<String> {
     Ok(printer.output.to_string())
 }
 
-/// The component imports what it may and nothing else. The golden file says the same, but can be blessed in haste.
+/// Checks the component's imports against the allowlist. The golden file covers them too, but can
+/// be blessed by mistake.
 fn imports_are_permitted(artifact: &Artifact<'_>) -> Result<()> {
     let DecodedWasm::Component(resolve, world) = wit_component::decode(artifact.bytes)? else {
-        bail!("it is no component");
+        bail!("the file is not a WebAssembly component");
     };
     let is_permitted = |name: &String| {
         let interface = name.split('@').next().unwrap_or(name);
@@ -89,7 +90,7 @@ fn imports_are_permitted(artifact: &Artifact<'_>) -> Result<()> {
     };
     let imports = resolve.worlds[world].imports.keys().map(|key| resolve.name_world_key(key));
     let others: Vec<String> = imports.filter(|name| !is_permitted(name)).collect();
-    ensure!(others.is_empty(), "it imports {others:?}; all that it may import: {:?}", artifact.imports);
+    ensure!(others.is_empty(), "unexpected imports {others:?}; allowed imports: {:?}", artifact.imports);
     Ok(())
 }
 
@@ -97,6 +98,6 @@ fn names_no_path(artifact: &Artifact<'_>) -> Result<()> {
     let stands = |path: &&String| artifact.bytes.windows(path.len()).any(|window| window == path.as_bytes());
     match artifact.machine_paths.iter().find(stands) {
         None => Ok(()),
-        Some(path) => bail!("its bytes contain {path}"),
+        Some(path) => bail!("the component contains the local path {path}"),
     }
 }

@@ -1,4 +1,5 @@
-//! The benchmarks: those of operations, and those that need a broker; some need a package or other servers as well.
+//! `cargo xtask bench`: selects benchmarks, sets up the broker, packages and servers that they
+//! need, and runs them.
 
 use anyhow::Result;
 use clap::Args;
@@ -13,36 +14,39 @@ use crate::spin::Application;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
-/// Of operations, natively and through the component: the only bench that prints no JSON.
+/// Benchmarks operations, natively and through the component. It is the only one without JSON
+/// output.
 const OPERATIONS: &str = "operations";
 const DISSEMINATION: &str = "dissemination";
-// Those that follow take long, and are run only where they are asked for.
-/// Of requests over HTTP, beside Redis.
+// The remaining benchmarks are slow, so they run only if the filter selects them.
+/// Benchmarks HTTP requests and compares them with Redis.
 const HTTP: &str = "http";
-/// Of the packaged function.
+/// Benchmarks the packaged Lambda function.
 const LAMBDA: &str = "lambda";
-/// Of the packaged application for Spin.
+/// Benchmarks the packaged Spin application.
 const SPIN: &str = "spin";
-/// Of clients that follow a value.
+/// Benchmarks clients that watch a value.
 const WATCHES: &str = "watches";
-/// Of a change that a view follows.
+/// Benchmarks incremental view maintenance.
 const VIEWS: &str = "views";
-/// Of a small change beside something large.
+/// Benchmarks small changes to large values.
 const COSTS: &str = "costs";
 const BENCHES: [&str; 8] = [OPERATIONS, DISSEMINATION, HTTP, LAMBDA, SPIN, WATCHES, VIEWS, COSTS];
 
-/// What the bench of HTTP compares with and loads by: programs, and Debian's packages of the same names.
+/// The load generator and comparison servers for the HTTP benchmark. Each is also the name of its
+/// Debian package.
 const PEERS: [&str; 3] = ["wrk", "redis-server", "webdis"];
-/// Tells the bench of the function where the zip is.
+/// Environment variable that passes the path of the Lambda zip to the benchmark.
 const ZIP_VARIABLE: &str = "DAYFLY_BENCH_ZIP";
 
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Choice {
-    /// Only benchmarks whose name contains this. Those over a RabbitMQ, which is started for them, are run if it
-    /// begins with "dissemination", as in `dissemination/direct/8`, with "lambda", as in `lambda/start`, with "spin", as
-    /// in `spin/cold/1MB`, or with "http"; the others if it does not, that of clients that follow a value with
-    /// "watches", that of views with "views", and that of small changes to large data with "costs";
-    /// without it those of operations and of dissemination, since the others take long.
+    /// Only benchmarks whose name contains this. Those over a RabbitMQ, which is started for them,
+    /// are run if it begins with "dissemination", as in `dissemination/direct/8`, with "lambda", as
+    /// in `lambda/start`, with "spin", as in `spin/cold/1MB`, or with "http"; the others if it does
+    /// not, that of clients that follow a value with "watches", that of views with "views", and
+    /// that of small changes to large data with "costs"; without it those of operations and of
+    /// dissemination, since the others take long.
     #[arg(verbatim_doc_comment)]
     filter: Option<String>,
     /// Measure less, in less time.
@@ -54,7 +58,8 @@ pub struct Choice {
 }
 
 impl Choice {
-    /// Whether a bench has anything to do. The names of its cases begin with its own, but for those of operations.
+    /// Returns whether the filter selects `bench`. Case names start with their benchmark's name,
+    /// except for `operations`, which takes all other filters.
     fn takes(&self, bench: &str) -> bool {
         if self.json && bench == OPERATIONS {
             return false;
@@ -82,9 +87,9 @@ pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &Component, 
             cargo.env(ZIP_VARIABLE, &zip);
         }
         if bench == HTTP && PEERS.iter().any(|program| !command::is_installed(program)) {
-            debian::install_servers("what the bench compares with", &PEERS.join(" "))?;
+            debian::install_servers("the tools for the HTTP benchmark", &PEERS.join(" "))?;
         }
-        // What it runs is a program beside the bench, and optimised like it.
+        // These benchmarks run a separate binary, which must be built with the same profile.
         if let Some((_, program)) = [(HTTP, "dayfly"), (WATCHES, "dayfly"), (COSTS, "dayfly"), (SPIN, "spin-emulator")]
             .iter()
             .find(|(name, _)| *name == bench)
@@ -94,7 +99,7 @@ pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &Component, 
         if bench == SPIN {
             Application::package_all(workspace, toolchain, component)?[0].announce_to(&mut cargo);
         }
-        // It is ended when it is dropped, also if the bench fails.
+        // The broker stops when it is dropped, even if the benchmark fails.
         let needs_broker = ![OPERATIONS, WATCHES, VIEWS, COSTS].contains(&bench);
         let rabbitmq = needs_broker.then(|| RabbitMq::start_anew(workspace, "rabbitmq-benches")).transpose()?;
         rabbitmq.iter().for_each(|rabbitmq| rabbitmq.announce_to(&mut cargo));

@@ -11,8 +11,8 @@ use crate::program;
 use crate::rabbitmq::{Installation, Nodes, RabbitMq};
 use crate::workspace::Workspace;
 
-/// Selects the tests that `cargo xtask test --all` repeats on the current release: those of queue
-/// declarations and of the doctor, where RabbitMQ 3 and 4 differ.
+/// Name filters for the tests that `cargo xtask test --all` repeats on the current RabbitMQ
+/// release. They cover queue declarations and `dayfly doctor`, where RabbitMQ 3 and 4 differ.
 pub const VERSION_DEPENDENT: [&str; 3] = ["quorum", "doctor", "keep_their_type"];
 
 /// The arguments of `cargo xtask test-broker`.
@@ -26,7 +26,7 @@ pub struct BrokerTestArgs {
 }
 
 impl BrokerTestArgs {
-    /// Builds the program and runs the selected tests.
+    /// Builds the `dayfly` binary and runs the selected tests.
     pub fn run(&self, workspace: &Workspace, component: &Component) -> Result<()> {
         let installation = match self.current {
             true => Installation::current(workspace)?.context("--current needs micromamba on the PATH")?,
@@ -38,7 +38,7 @@ impl BrokerTestArgs {
     }
 }
 
-/// Starts a single broker and one of three nodes, and passes each `cargo test` command to `run`.
+/// Starts a single-node and a three-node broker, and passes each `cargo test` command to `run`.
 pub fn run_on(
     installation: Installation,
     workspace: &Workspace,
@@ -55,7 +55,7 @@ pub fn run_on(
     let outcomes = [native, spin].map(|mut test| {
         broker.announce_to(&mut test);
         nodes.announce_to(&mut test)?;
-        // These tests mostly wait, so more of them run at once than there may be cores.
+        // These tests mostly wait for I/O, so use four threads even on fewer cores.
         run(test.args(["--no-fail-fast", "--", crate::harness::WITH_SERVICES, "--test-threads", "4"]).args(filters))
     });
     outcomes.into_iter().collect()

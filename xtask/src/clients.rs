@@ -1,4 +1,5 @@
-//! Tests of the program from outside Rust: the clients, the page and the examples in a browser, and the OpenAPI spec.
+//! `cargo xtask test-clients`: runs the non-Rust test suites, which cover the client libraries, the
+//! web console, the examples and the OpenAPI spec.
 
 use std::fs;
 use std::process::Command;
@@ -18,7 +19,7 @@ use crate::toolchain::{Kind, Toolchain};
 use crate::workspace::Workspace;
 use crate::{command, debian, program};
 
-/// Pinned as well, since it decides which cases a seed gives.
+/// Hypothesis is pinned because its version determines which test cases a seed generates.
 const HYPOTHESIS: &str = "hypothesis==6.177.3";
 const SCHEMATHESIS: [&str; 2] = ["schemathesis==4.32.5", HYPOTHESIS];
 const PYTHON_TOOLS: [&str; 11] = [
@@ -35,14 +36,15 @@ const PYTHON_TOOLS: [&str; 11] = [
     "types-PyYAML==6.0.12.20261223",
 ];
 
-/// No command takes as long, unless it hangs.
+/// Time limit for each test command, after which it is assumed to hang.
 const COMMAND_MAX: Duration = Duration::from_secs(900);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ClientSuite {
     /// clients/js
     Js,
-    /// clients/python, the client commands behind a gateway (tests/api), and the lints of packaging/tests
+    /// clients/python, the client commands behind a gateway (tests/api), and the lints of
+    /// packaging/tests
     Python,
     /// tests/web: the page and the examples, in Chromium
     Web,
@@ -50,7 +52,8 @@ pub enum ClientSuite {
     Schemathesis,
 }
 
-/// Runs these suites, or all if none is named. One that fails does not stop the others.
+/// Runs the given suites, or all of them if none is given. A failing suite does not stop the
+/// others.
 pub fn test(
     workspace: &Workspace,
     toolchain: Option<Kind>,
@@ -59,7 +62,7 @@ pub fn test(
 ) -> Result<()> {
     let suites = if suites.is_empty() { ClientSuite::value_variants() } else { suites };
     let program = choice.find_or_build(workspace, toolchain)?;
-    // Only its environment counts.
+    // This command is never run. It only collects environment variables for the suites.
     let mut common = Command::new("none");
     common.env("DAYFLY", program.path());
     if suites.contains(&ClientSuite::Web) && choice.program.is_none() {
@@ -87,7 +90,7 @@ pub fn test(
     Ok(())
 }
 
-/// The tools of all tests in Python. Their interpreter imports the client of the checkout.
+/// Installs the virtualenv for all Python tests, in which the checkout's client is importable.
 pub fn python_tools(workspace: &Workspace) -> Result<Programs> {
     let tools = Programs::find_or_install(workspace, "python", &PYTHON_TOOLS)?;
     let site =
@@ -97,7 +100,8 @@ pub fn python_tools(workspace: &Workspace) -> Result<Programs> {
     Ok(tools)
 }
 
-/// An example runs on Lambda and Spin. The programs that play these platforms are built beside `dayfly`.
+/// Builds the Lambda and Spin packages and their emulators, and exports the package paths to
+/// `command`. One of the examples runs on these platforms.
 fn announce_platforms(workspace: &Workspace, toolchain: &Toolchain, command: &mut Command) -> Result<()> {
     let component = Component::build(workspace, toolchain)?;
     let packager = Packager::find_or_install(workspace)?;
@@ -108,7 +112,7 @@ fn announce_platforms(workspace: &Workspace, toolchain: &Toolchain, command: &mu
 
 fn npm(workspace: &Workspace, folder: &str, common: &Command) -> Result<()> {
     debian::require(&[("npm", "npm"), ("chromium", "chromium")])?;
-    let chromium = command::find("chromium").context("it was required")?;
+    let chromium = command::find("chromium").context("chromium is not on the PATH")?;
     let python = python_tools(workspace)?.path("python");
     for line in ["ci --no-audit --no-fund", "test"] {
         let mut npm = Command::new("npm");
@@ -138,7 +142,7 @@ fn python(workspace: &Workspace, common: &Command) -> Result<()> {
 
 fn schemathesis(workspace: &Workspace, program: &Program) -> Result<()> {
     let mut run = Programs::find_or_install(workspace, "schemathesis", &SCHEMATHESIS)?.command("schemathesis")?;
-    // It would replay the cases that an earlier run left in its folder.
+    // Use an empty directory, or Schemathesis would replay the cases saved by an earlier run.
     let folder = workspace.cleared("schemathesis")?;
     fs::create_dir_all(&folder)?;
     let cluster = LocalCluster::start(program.path(), &["--log-mib", "16"])?;

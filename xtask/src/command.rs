@@ -1,4 +1,4 @@
-//! Running other programs.
+//! Helpers for running subprocesses, with time limits and readable errors.
 
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -8,24 +8,24 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// Whether a program of this name stands on the PATH.
+/// Returns whether `program` is on the `PATH`.
 pub fn is_installed(program: &str) -> bool {
     find(program).is_some()
 }
 
-/// The program of this name on the PATH.
+/// Returns the path of `program` on the `PATH`.
 pub fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).map(|folder| folder.join(program)).find(|path| path.is_file())
 }
 
-/// Runs a program that speaks to the terminal itself.
+/// Runs a command with inherited stdio, and fails if it exits unsuccessfully.
 pub fn run(command: &mut Command) -> Result<()> {
     let status = command.status().with_context(|| format!("cannot run {}", name(command)))?;
     expect_success(command, status)
 }
 
-/// The same command, which leaves the processors to all others that want them.
+/// Returns a copy of `command` that runs under `nice` at the lowest CPU priority.
 pub fn yielding(command: &Command) -> Command {
     let mut nice = Command::new("nice");
     nice.args(["-n", "19"]).arg(command.get_program()).args(command.get_args());
@@ -36,7 +36,7 @@ pub fn yielding(command: &Command) -> Command {
     nice
 }
 
-/// Sets and removes the variables that another command sets and removes.
+/// Copies another command's environment changes, including removals, to `command`.
 pub fn take_environment(command: &mut Command, of: &Command) {
     for (name, value) in of.get_envs() {
         match value {
@@ -46,18 +46,18 @@ pub fn take_environment(command: &mut Command, of: &Command) {
     }
 }
 
-/// Runs a program and returns what it printed.
+/// Runs a command and returns its stdout.
 pub fn capture(command: &mut Command) -> Result<String> {
     let output = command.stderr(Stdio::inherit()).output().with_context(|| format!("cannot run {}", name(command)))?;
     expect_success(command, output.status)?;
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// Runs a program that may hang, and kills it after a time, which is an error.
+/// Runs a command, killing it and returning an error if it exceeds `limit`.
 pub fn run_within(command: &mut Command, limit: Duration) -> Result<()> {
     match status_within(command, limit, || false)? {
         Some(status) => expect_success(command, status),
-        None => bail!("{} took longer than {} s", name(command), limit.as_secs()),
+        None => bail!("{} timed out after {} s", name(command), limit.as_secs()),
     }
 }
 
@@ -72,17 +72,18 @@ pub fn status_within(command: &mut Command, limit: Duration, stop: impl Fn() -> 
         }
         thread::sleep(Duration::from_millis(20));
     }
-    // What it has started would go on; where there is no `pkill`, it does.
+    // Kill the direct children first, since they would outlive their parent. This is best effort,
+    // as `pkill` may be missing.
     let _ = Command::new("pkill").args(["-KILL", "-P", &child.id().to_string()]).status();
     child.kill()?;
     child.wait()?;
     Ok(None)
 }
 
-/// Runs a program, passes its output on as it comes, and shows each piece to `watch` too.
+/// Runs a command, forwarding its stdout as it arrives and also passing each chunk to `watch`.
 pub fn run_watched(command: &mut Command, mut watch: impl FnMut(&[u8])) -> Result<()> {
     let mut child = command.stdout(Stdio::piped()).spawn().with_context(|| format!("cannot run {}", name(command)))?;
-    let mut output = child.stdout.take().context("a piped output is there")?;
+    let mut output = child.stdout.take().context("stdout is not piped")?;
     let mut piece = [0; 8192];
     loop {
         let length = output.read(&mut piece)?;
@@ -98,11 +99,11 @@ pub fn run_watched(command: &mut Command, mut watch: impl FnMut(&[u8])) -> Resul
 }
 
 fn expect_success(command: &Command, status: ExitStatus) -> Result<()> {
-    ensure!(status.success(), "{} ended with {status}", name(command));
+    ensure!(status.success(), "{} failed ({status})", name(command));
     Ok(())
 }
 
-/// The program and what it is to do, without its options: `cargo build`.
+/// Formats a command for messages, without its options, such as `cargo build`.
 fn name(command: &Command) -> String {
     let program = Path::new(command.get_program()).file_name().unwrap_or_default();
     let words = command.get_args().take_while(|word| !word.to_string_lossy().starts_with('-'));

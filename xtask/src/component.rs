@@ -1,4 +1,5 @@
-//! The replica component: compiled to a core module, then made into a component, as other guests are.
+//! Builds the replica and the Spin guests by compiling each to a core WebAssembly module and
+//! encoding it as a component.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,10 +11,11 @@ use crate::command;
 use crate::toolchain::Toolchain;
 use crate::workspace::{Workspace, cargo_home};
 
-/// The cargo profile that guests are compiled with.
+/// The cargo profile for WebAssembly components.
 pub const PROFILE: &str = "component";
 
-/// Tells cargo's build of the program, tests and benches where the component is.
+/// Environment variable that passes the component's path to the builds of the binary, tests and
+/// benchmarks.
 pub const VARIABLE: &str = "DAYFLY_COMPONENT";
 
 pub struct Component {
@@ -22,15 +24,16 @@ pub struct Component {
 }
 
 impl Component {
-    /// Builds the component, and writes its file if that changes it: what embeds it is then not built again in vain.
+    /// Builds the replica component. The file is only rewritten if it changed, to avoid rebuilding
+    /// the crates that embed it.
     pub fn build(workspace: &Workspace, toolchain: &Toolchain) -> Result<Self> {
         let bytes = build(workspace, toolchain, "dayfly-replica", &[])?;
         let path = workspace.target.join("component").join("dayfly-replica.wasm");
         let is_new = write_if_new(&path, &bytes)?;
         eprintln!(
-            "xtask: {} {}, {} kB, by {}",
+            "xtask: {} {}, {} kB, built with {}",
             workspace.shown(&path),
-            if is_new { "is new" } else { "is unchanged" },
+            if is_new { "updated" } else { "unchanged" },
             bytes.len().div_ceil(1000),
             toolchain.shown(),
         );
@@ -38,17 +41,17 @@ impl Component {
     }
 }
 
-/// Compiles a package to a core module, and makes that a component.
+/// Compiles a package to a core module and returns it encoded as a component.
 pub fn build(workspace: &Workspace, toolchain: &Toolchain, package: &str, features: &[&str]) -> Result<Vec<u8>> {
     let mut build = toolchain.cargo_build(workspace)?;
     command::run(build.args(["--package", package, "--profile", PROFILE]).args(features))?;
     let module = toolchain.output(workspace, PROFILE).join(package.replace('-', "_")).with_extension("wasm");
     let module = fs::read(&module).with_context(|| format!("cannot read {}", module.display()))?;
-    // Validated: that what comes out is no component must be found here, not by a host.
+    // Validate, so that an invalid component fails the build instead of failing later in a host.
     ComponentEncoder::default().validate(true).module(&module)?.encode()
 }
 
-/// Writes a file unless it holds this already, and says whether it was written.
+/// Writes a file unless it already has this content. Returns whether it was written.
 pub fn write_if_new(path: &Path, bytes: &[u8]) -> Result<bool> {
     if fs::read(path).is_ok_and(|old| old == bytes) {
         return Ok(false);
@@ -56,15 +59,15 @@ pub fn write_if_new(path: &Path, bytes: &[u8]) -> Result<bool> {
     if let Some(folder) = path.parent() {
         fs::create_dir_all(folder)?;
     }
-    // Renamed into place, so that nobody ever reads half of it.
+    // Write to a temporary file and rename it, so that readers never see a partial file.
     let written = path.with_added_extension("new");
     let outcome = fs::write(&written, bytes).and_then(|()| fs::rename(&written, path));
     outcome.with_context(|| format!("cannot write {}", path.display()))?;
     Ok(true)
 }
 
-/// Beginnings of paths that tell the machine, none of which may stand in what is built. Each names a folder well below the
-/// root: `/src` alone would be found in any component that was built there, as a part of other paths.
+/// Returns the local path prefixes that must not appear in a built component. Each is a
+/// subdirectory, because a short workspace root such as `/src` would also match unrelated paths.
 pub fn machine_paths(workspace: &Workspace, toolchain: &Toolchain) -> Result<Vec<String>> {
     let sources = ["component", "crates", "hosts"].map(|folder| workspace.root.join(folder));
     let mut folders = sources.to_vec();

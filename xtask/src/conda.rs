@@ -16,7 +16,7 @@ const DOWNLOAD_LIMIT: Duration = Duration::from_secs(300);
 pub fn find_or_install(workspace: &Workspace, package: &str) -> Result<Option<PathBuf>> {
     let directory = format!("tools/{}", package.replace('=', "-"));
     let prefix = workspace.target.join(&directory);
-    // Written last, so that an interrupted installation is repeated.
+    // The marker file is written last, so that an interrupted installation is retried.
     let marker = prefix.join("installed");
     if !marker.exists() {
         if !command::is_installed("micromamba") {

@@ -1,6 +1,8 @@
-//! Debian's newer Rust, for machines where rustup may not load the WebAssembly target: packages that stand beside
-//! rustup's Rust, in `/usr/bin`. They bring the standard library as source; the linker is the one that every rustup
-//! toolchain has.
+//! Installs Debian packages, including a fallback Rust toolchain for machines where rustup cannot
+//! download the WebAssembly target.
+//!
+//! That toolchain lives in `/usr/bin`, alongside rustup's. It builds the standard library from
+//! source and links with the `rust-lld` of the active toolchain.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -13,14 +15,15 @@ use anyhow::{Context, Result, bail};
 use crate::command;
 use crate::workspace::Workspace;
 
-/// How long each `apt-get` may take; the packages are some 130 MB.
+/// Time limit for each `apt-get` command. The toolchain packages are about 130 MB.
 const APT_LIMIT: Duration = Duration::from_secs(600);
 
-/// Debian's toolchain, ready to use.
+/// An installed Debian Rust toolchain.
 pub struct Debian {
-    /// `rust-lld` of the Rust in use.
+    /// Path of the active toolchain's `rust-lld`.
     linker: PathBuf,
-    /// The folder with the source of the standard library, by each path that the compiler may know it by.
+    /// The directory of the standard library's source, under each path that the compiler may use
+    /// for it.
     pub sources: Vec<PathBuf>,
 }
 
@@ -30,52 +33,53 @@ impl Debian {
     const CARGO: &str = "/usr/bin/cargo";
     const RUSTC: &str = "/usr/bin/rustc";
 
-    /// Finds the packages, or installs them if the user is root. `sysroot` is the folder of the Rust in use.
+    /// Finds Debian's toolchain, installing it if running as root. `sysroot` is that of the active
+    /// toolchain.
     pub fn find_or_install(sysroot: &Path) -> Result<Self> {
         let reason = match Self::find(sysroot) {
             Ok(found) => return Ok(found),
             Err(reason) => format!("{reason:#}"),
         };
         install("Debian's Rust", Self::PACKAGES).context(reason)?;
-        Self::find(sysroot).context("Debian's Rust cannot be used, even after it was installed")
+        Self::find(sysroot).context("Debian's Rust toolchain was installed but is not usable")
     }
 
     pub fn find(sysroot: &Path) -> Result<Self> {
         for program in [Self::CARGO, Self::RUSTC] {
             if !Path::new(program).exists() {
-                bail!("there is no {program}");
+                bail!("{program} does not exist");
             }
         }
         let verbose = command::capture(&mut Self::isolated(Self::RUSTC, &["-vV"]))?;
         let field = |name: &str| {
             let value = verbose.lines().find_map(|line| line.strip_prefix(name));
-            value.with_context(|| format!("{} -vV tells no {name}", Self::RUSTC))
+            value.with_context(|| format!("{} -vV did not print {name}", Self::RUSTC))
         };
         let (release, needed) = (field("release: ")?, env!("CARGO_PKG_RUST_VERSION"));
         if version(release) < version(needed) {
-            bail!("{} is {release}, and Dayfly needs {needed}", Self::RUSTC);
+            bail!("{} is version {release}, but Dayfly needs {needed}", Self::RUSTC);
         }
         let folder = command::capture(&mut Self::isolated(Self::RUSTC, &["--print", "sysroot"]))?;
         let source = Path::new(folder.trim_end()).join("lib/rustlib/src/rust");
         if !source.join("library/std/Cargo.toml").exists() {
-            bail!("there is no source of the standard library beside {}", Self::RUSTC);
+            bail!("the standard library source for {} is not installed", Self::RUSTC);
         }
         let linker = sysroot.join("lib/rustlib").join(field("host: ")?).join("bin/rust-lld");
         if !linker.exists() {
-            bail!("the Rust in use has no rust-lld, which links for Debian's");
+            bail!("the active toolchain has no rust-lld, which Debian's toolchain needs for linking");
         }
         Ok(Self { linker, sources: vec![source.canonicalize()?, source] })
     }
 
-    /// Debian's cargo, able to build the standard library. It builds in a folder of its own, so that the two toolchains do not
-    /// undo each other's work.
+    /// Returns a command for Debian's cargo that can build the standard library. It uses a separate
+    /// target directory, so that the two toolchains do not invalidate each other's builds.
     pub fn cargo(&self, workspace: &Workspace) -> Command {
         let mut command = Self::isolated(Self::CARGO, &[]);
         command
             .current_dir(&workspace.root)
             .env("CARGO_TARGET_DIR", Self::target(workspace))
             .env("CARGO_TARGET_WASM32_UNKNOWN_UNKNOWN_LINKER", &self.linker)
-            // Debian's release compiler may then use the two unstable features that build-std needs.
+            // Allows the stable compiler to use the unstable features that `-Zbuild-std` needs.
             .env("RUSTC_BOOTSTRAP", "1")
             .env("RUSTC", Self::RUSTC);
         command
@@ -85,7 +89,8 @@ impl Debian {
         workspace.target.join("component-debian")
     }
 
-    /// A program of Debian's toolchain, without what rustup's cargo left in the environment for its own.
+    /// Returns a command for a Debian toolchain binary, without the environment variables that
+    /// rustup's cargo has set.
     fn isolated(program: &str, arguments: &[&str]) -> Command {
         let mut command = Command::new(program);
         command.args(arguments);
@@ -96,12 +101,14 @@ impl Debian {
     }
 }
 
-/// The command that installs packages. `--no-remove`: what would have to go for them, such as another Rust, is for people to decide.
+/// Returns the `apt-get` command line that installs `packages`. `--no-remove` makes it fail instead
+/// of removing conflicting packages, such as another Rust.
 pub fn install_line(packages: &str) -> String {
     format!("apt-get install -y --no-install-recommends --no-remove {packages}")
 }
 
-/// What `find` finds, or what it finds after `install` has installed these packages; else says what to install.
+/// Returns the result of `find`, installing `packages` and retrying if it finds nothing. The error
+/// explains how to install them manually.
 pub fn find_or_install<T>(
     what: &str,
     packages: &str,
@@ -111,12 +118,12 @@ pub fn find_or_install<T>(
     if let Some(found) = find() {
         return Ok(found);
     }
-    let told = format!("there is no {what}; on Debian, as root, run `apt-get update && {}`", install_line(packages));
+    let told = format!("{what} not found; on Debian, as root, run `apt-get update && {}`", install_line(packages));
     install(what, packages).context(told.clone())?;
     find().context(told)
 }
 
-/// Installs those of these programs that are not on the PATH. Each stands with its package.
+/// Installs the programs that are missing from the `PATH`, given as `(program, package)` pairs.
 pub fn require(programs: &[(&str, &str)]) -> Result<()> {
     let missing = || programs.iter().copied().filter(|(program, _)| !command::is_installed(program));
     let (names, packages): (Vec<_>, Vec<_>) = missing().unzip();
@@ -127,13 +134,13 @@ pub fn is_root() -> Result<bool> {
     Ok(command::capture(Command::new("id").arg("-u"))?.trim_end() == "0")
 }
 
-/// Installs packages, if there is apt-get and the user is root.
+/// Installs packages with `apt-get`. Fails if it is unavailable or the user is not root.
 pub fn install(what: &str, packages: &str) -> Result<()> {
     if !Path::new("/usr/bin/apt-get").exists() {
-        bail!("there is no apt-get to install {what}");
+        bail!("cannot install {what}: apt-get not found");
     }
     if !is_root()? {
-        bail!("only root may install {what}");
+        bail!("cannot install {what}: not running as root");
     }
     eprintln!("xtask: installing {what}");
     for line in ["apt-get update", &install_line(packages)] {
@@ -144,7 +151,8 @@ pub fn install(what: &str, packages: &str) -> Result<()> {
     Ok(())
 }
 
-/// The same of packages that bring servers. Debian would start them at once, on their usual ports.
+/// Installs server packages, using a temporary `policy-rc.d` to stop Debian from starting them on
+/// their default ports.
 pub fn install_servers(what: &str, packages: &str) -> Result<()> {
     let policy = Path::new("/usr/sbin/policy-rc.d");
     let added = !policy.exists() && fs::write(policy, "#!/bin/sh\nexit 101\n").is_ok();
@@ -158,7 +166,7 @@ pub fn install_servers(what: &str, packages: &str) -> Result<()> {
     installed
 }
 
-/// Major and minor number of a version.
+/// Parses the major and minor numbers of a version string.
 fn version(text: &str) -> (u32, u32) {
     let mut numbers = text.split('.').map(|number| number.parse().unwrap_or(0));
     (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0))

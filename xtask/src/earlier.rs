@@ -1,5 +1,5 @@
-//! Components of earlier commits, for the tests of rolling upgrades: built from what git has of them, by the present toolchain,
-//! and kept.
+//! Builds and caches the replica components of earlier commits for the rolling upgrade tests.
+//! Sources come from git and are compiled with the current toolchain.
 
 use std::env;
 use std::fs;
@@ -14,28 +14,29 @@ use crate::program;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
-/// Tells tests the files of the earlier components, separated as in `PATH`. Each stands in a folder named after its commit.
+/// Environment variable that passes the earlier components to tests, as a `PATH`-style list. Each
+/// file is in a directory named after its commit.
 const VARIABLE: &str = "DAYFLY_TEST_EARLIER";
 
-/// Which commits are tested always.
+/// The file that lists the commits that are always tested.
 const PINS: &str = "tests/upgrade.toml";
 
-/// The file of an earlier commit's component.
+/// Path of the component built from an earlier commit.
 #[derive(Debug)]
 pub struct Earlier(PathBuf);
 
 impl Earlier {
-    /// Builds those that [`PINS`] names.
+    /// Builds the components of the commits listed in [`PINS`].
     pub fn build_pinned(workspace: &Workspace, toolchain: &Toolchain) -> Result<Vec<Self>> {
         let text = fs::read_to_string(workspace.root.join(PINS)).with_context(|| format!("cannot read {PINS}"))?;
         let commits = commits(&text).with_context(|| format!("in {PINS}"))?;
         commits.iter().map(|commit| Self::build(workspace, toolchain, commit)).collect()
     }
 
-    /// Builds the component of a commit, unless it was built before.
+    /// Builds the component of a commit, unless it is already cached.
     pub fn build(workspace: &Workspace, toolchain: &Toolchain, revision: &str) -> Result<Self> {
         let path_of = |commit: &str| workspace.target.join("earlier").join(commit).join("dayfly-replica.wasm");
-        // One that is named in full and was built needs no history.
+        // A cached component that is named by its full hash needs no git history.
         let commit = if path_of(revision).exists() { revision.to_owned() } else { resolve(workspace, revision)? };
         let path = path_of(&commit);
         if !path.exists() {
@@ -49,14 +50,15 @@ impl Earlier {
     }
 }
 
-/// Tells a command's tests where these are.
+/// Exports the paths of the earlier components to a test command.
 pub fn announce_to(earlier: &[Earlier], command: &mut Command) -> Result<()> {
     let paths = env::join_paths(earlier.iter().map(|earlier| &earlier.0));
-    command.env(VARIABLE, paths.context("no list can name the folder `target`")?);
+    command.env(VARIABLE, paths.context("the path of the target directory contains a path list separator")?);
     Ok(())
 }
 
-/// Plays the rolling upgrades of these commits; without any, from those that [`PINS`] names.
+/// Runs the rolling upgrade tests against `revisions`, or against the commits in [`PINS`] if none
+/// are given.
 pub fn test(workspace: &Workspace, toolchain: &Toolchain, revisions: &[String]) -> Result<()> {
     let earlier = match revisions {
         [] => Earlier::build_pinned(workspace, toolchain)?,
@@ -68,54 +70,55 @@ pub fn test(workspace: &Workspace, toolchain: &Toolchain, revisions: &[String]) 
     command::run(test.args(["--release", "--test", "upgrade", "--", crate::harness::WITH_SERVICES]))
 }
 
-/// The commits that a file of pins names.
+/// Parses the commit hashes from the contents of the pin file.
 fn commits(text: &str) -> Result<Vec<String>> {
     let pins: toml::Table = text.parse()?;
-    let pins = pins.get("earlier").and_then(toml::Value::as_array).context("it has no list `earlier`")?;
+    let pins = pins.get("earlier").and_then(toml::Value::as_array).context("the array `earlier` is missing")?;
     let commit = |pin: &toml::Value| pin.get("commit").and_then(toml::Value::as_str).map(str::to_owned);
     let commits: Vec<String> =
         pins.iter().map(|pin| commit(pin).context("a pin has no commit")).collect::<Result<_>>()?;
-    ensure!(!commits.is_empty(), "it names no commit");
+    ensure!(!commits.is_empty(), "no commits are listed");
     Ok(commits)
 }
 
-/// The full name of a commit. What a shallow clone lacks is fetched.
+/// Resolves a revision to its full commit hash, fetching the history if the clone is shallow.
 fn resolve(workspace: &Workspace, revision: &str) -> Result<String> {
     if let Some(commit) = find(workspace, revision)? {
         return Ok(commit);
     }
     let shallow = command::capture(workspace.git().args(["rev-parse", "--is-shallow-repository"]))
-        .context("this is no clone of git, and only its history has the sources of earlier components")?;
+        .context("not a git repository: earlier components are built from git history")?;
     if shallow.trim_end() == "true" {
         command::run(workspace.git().args(["fetch", "--quiet", "--unshallow"])).with_context(|| {
             format!("this clone is shallow and has no commit {revision}: run `git fetch --unshallow`")
         })?;
     }
-    find(workspace, revision)?.with_context(|| format!("there is no commit {revision} here: run `git fetch`"))
+    find(workspace, revision)?.with_context(|| format!("commit {revision} not found: run `git fetch`"))
 }
 
-/// The full name of a commit, if it is here.
+/// Returns the full hash of a revision, or `None` if the local repository lacks it.
 fn find(workspace: &Workspace, revision: &str) -> Result<Option<String>> {
     let asked = format!("{revision}^{{commit}}");
     let found = workspace
         .git()
         .args(["rev-parse", "--verify", "--quiet", "--end-of-options", &asked])
         .output()
-        .context("cannot run git, which has the sources of earlier components")?;
+        .context("cannot run git, which is needed to build earlier components")?;
     let name = String::from_utf8(found.stdout)?.trim_end().to_owned();
     Ok(found.status.success().then_some(name))
 }
 
-/// Lays the sources of a commit out, in place of those of another one: one folder for all, so that their dependencies are
-/// compiled once. Its files are new, or cargo would take what it made of other ones for up to date.
+/// Checks out a commit into a directory that all earlier commits share, so that their dependencies
+/// are compiled once. Every file is recreated, or cargo could mistake the previous commit's build
+/// for up to date.
 fn check_out(workspace: &Workspace, commit: &str) -> Result<Workspace> {
     let folder = workspace.target.join("earlier");
     let (root, index) = (folder.join("source"), folder.join("index"));
     if root.exists() {
         fs::remove_dir_all(&root).with_context(|| format!("cannot remove {}", root.display()))?;
     }
-    fs::create_dir_all(&root).with_context(|| format!("cannot make {}", root.display()))?;
-    // An index of its own leaves that of the checkout alone.
+    fs::create_dir_all(&root).with_context(|| format!("cannot create {}", root.display()))?;
+    // Use a separate index file, so that the user's index is not modified.
     let with_index = |arguments: &[&str]| {
         let mut git = workspace.git();
         command::run(git.args(arguments).env("GIT_INDEX_FILE", &index))

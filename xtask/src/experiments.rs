@@ -1,5 +1,5 @@
-//! `cargo xtask experiments`: runs `dayfly experiment tables` to update crates/experiments/results.md,
-//! recording the current commit with each run.
+//! `cargo xtask experiments`: runs `dayfly experiment tables` to update
+//! crates/experiments/results.md, recording the current commit with each run.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -11,7 +11,8 @@ use clap::Args;
 use crate::command;
 use crate::workspace::Workspace;
 
-/// The document, and the list of its tables and runs. Both within the checkout.
+/// The generated results document, relative to the workspace root. `LIST` defines its tables and
+/// runs.
 const DOCUMENT: &str = "crates/experiments/results.md";
 const LIST: &str = "crates/experiments/tables.toml";
 
@@ -21,7 +22,8 @@ pub struct Choice {
     /// --only churn "advertisement-server --replicas 4001".
     #[arg(long, value_name = "NAME", num_args = 1..)]
     only: Vec<String>,
-    /// Also run the large sizes, up to 10,001 replicas. These need gigabytes of memory and take a long time.
+    /// Also run the large sizes, up to 10,001 replicas. These need gigabytes of memory and take a
+    /// long time.
     #[arg(long)]
     large: bool,
     /// Threads per run; 1 uses the least CPU time [default: number of CPUs].
@@ -32,7 +34,7 @@ pub struct Choice {
     out: Option<OsString>,
 }
 
-/// The arguments for `dayfly` that do it.
+/// Returns the `dayfly` arguments that run the selected experiments and update the document.
 pub fn arguments(workspace: &Workspace, choice: &Choice) -> Result<Vec<OsString>> {
     let reports = choice.out.clone().unwrap_or_else(|| workspace.target.join("experiments").into());
     let mut arguments: Vec<OsString> = vec!["experiment".into(), "tables".into(), workspace.root.join(LIST).into()];
@@ -44,8 +46,8 @@ pub fn arguments(workspace: &Workspace, choice: &Choice) -> Result<Vec<OsString>
     Ok(arguments)
 }
 
-/// The commit that is checked out, and whether what git knows has been changed since, but for the document itself. None
-/// where the sources are in no repository.
+/// Returns the short hash of `HEAD`, with a suffix if tracked files other than the results document
+/// are modified. Returns `None` outside a git repository.
 fn commit(root: &Path) -> Result<Option<String>> {
     if !root.join(".git").exists() {
         return Ok(None);

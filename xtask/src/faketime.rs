@@ -1,4 +1,4 @@
-//! Debian's faketime, by which tests give processes clocks that are wrong.
+//! Locates Debian's libfaketime, which tests use to skew the clocks of processes.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -7,13 +7,14 @@ use anyhow::Result;
 
 use crate::debian;
 
-/// Tells tests the file of the library, which a process loads first (LD_PRELOAD).
+/// Environment variable that passes the library's path to tests, for use in `LD_PRELOAD`.
 const VARIABLE: &str = "DAYFLY_TEST_FAKETIME";
-/// Where each architecture has a folder with it.
+/// Parent of the per-architecture directories that may contain the library.
 const LIBRARIES: &str = "/usr/lib";
 const LIBRARY: &str = "faketime/libfaketimeMT.so.1";
 
-/// Tells a command's tests where it is, and installs it if it is missing and the user is root.
+/// Exports the library's path to a test command, installing it first if it is missing and the user
+/// is root.
 pub fn announce_to(command: &mut Command) -> Result<()> {
     command.env(VARIABLE, debian::find_or_install("faketime", "faketime", debian::install, find)?);
     Ok(())

@@ -1,4 +1,4 @@
-//! Garage, the S3-compatible server that the tests of object stores run.
+//! Installs Garage, an S3-compatible server, and runs the object store tests against it.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -12,14 +12,15 @@ use crate::program;
 use crate::rabbitmq::RabbitMq;
 use crate::workspace::Workspace;
 
-/// Tells tests the program. Each starts a server of its own, since some stop theirs.
+/// Environment variable that passes the Garage binary to tests. Each test starts its own server,
+/// since some stop it.
 const VARIABLE: &str = "DAYFLY_TEST_GARAGE";
-/// The test program that needs it.
+/// Name of the test binary that needs Garage.
 pub const TESTS: &str = "bucket";
-/// Of conda-forge, 11 MB. Debian 12 has none.
+/// The conda-forge package (11 MB). Debian 12 does not package Garage.
 const PACKAGE: &str = "garage=2.2.0";
 
-/// Tells a command's tests where it is. Whether it could be had.
+/// Exports the Garage binary's path to a test command. Returns `false` if Garage is unavailable.
 pub fn announce_to(workspace: &Workspace, command: &mut Command) -> Result<bool> {
     Ok(find_or_install(workspace)?.map(|program| command.env(VARIABLE, program)).is_some())
 }
@@ -29,7 +30,7 @@ fn find_or_install(workspace: &Workspace) -> Result<Option<PathBuf>> {
     Ok(prefix.map(|prefix| prefix.join("bin/garage")).or_else(|| command::find("garage")))
 }
 
-/// Runs the tests against it, and no others.
+/// Runs only the object store tests.
 pub fn test(workspace: &Workspace, component: &Component, filter: Option<&str>) -> Result<()> {
     let garage = find_or_install(workspace)?.context("these tests need micromamba or garage on the PATH")?;
     command::run(program::cargo_build(workspace, component, "release").args([

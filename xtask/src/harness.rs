@@ -1,5 +1,6 @@
-//! Runs test programs, several at a time: most of their time they wait, for a broker or for an end of life. Each has a bound, so
-//! that one that hangs is named and does not keep the others from running.
+//! Runs test binaries in parallel, since they spend most of their time waiting for a broker or a
+//! timeout. Each has a time limit, so a binary that hangs is reported and does not block the
+//! others.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -16,38 +17,41 @@ use crate::command;
 use crate::tally::{LineCounter, Tally};
 use crate::workspace::Workspace;
 
-/// No program takes as long, unless it hangs.
+/// Time limit for one test binary, after which it is assumed to hang.
 const PROGRAM_MAX: Duration = Duration::from_secs(1_500);
-/// They take longest, so they begin first: else one of them would run alone at the end.
+/// The slowest test binaries. They start first, so that none is left running alone at the end.
 const LONGEST: [&str; 4] = ["conformance", "restart", "keeper", "keep"];
-/// It comes last, when the machine is nearly idle: beside the scenarios its broker may take longer to start than its retention lasts.
+/// This test binary runs last, when the machine is nearly idle. Under the load of the conformance
+/// suite, its broker can take longer to start than the test's retention.
 const LAST: &str = "mixed";
-/// They need no broker and keep all processors busy. Beside them, replicas over a broker would miss their deadlines.
+/// CPU-bound test binaries that need no broker. They run separately, because they would make broker
+/// tests miss their deadlines.
 const COMPUTING: [&str; 2] = ["experiment", "simulation"];
-/// Runs the tests that `cargo test` skips because they need a service.
+/// libtest flag that also runs the tests that are ignored because they need an external service.
 pub const WITH_SERVICES: &str = "--include-ignored";
-/// Skips the ignored functions that are entry points rather than tests.
+/// libtest arguments that skip the ignored functions that are entry points rather than tests.
 const NOT_TESTS: [&str; 5] = ["--exact", "--skip", "saves_until_it_is_killed", "--skip", "random::one_seed"];
 /// The libraries that must be built with overflow checks and debug assertions (see `Cargo.toml`).
 const CHECKED: [&str; 2] = ["dayfly_core", "dayfly_simulation"];
 
-/// A program that cargo has built of tests.
+/// A test binary that cargo has built.
 #[derive(Debug, PartialEq, Eq)]
 pub struct TestProgram {
     /// The target's name, as in `cargo test --test NAME`.
     pub name: String,
     path: PathBuf,
-    /// The folder of its package, which tests run in.
+    /// The directory of the binary's package, which is the working directory for its tests.
     folder: PathBuf,
 }
 
 impl TestProgram {
-    /// Has `cargo build --tests` build them.
+    /// Builds all test binaries with `cargo build --tests` and returns them in the order in which
+    /// to run them.
     pub fn build_all(cargo_build: &mut Command) -> Result<Vec<Self>> {
         let messages = command::capture(cargo_build.args(["--tests", "--message-format", "json-render-diagnostics"]))?;
         require_checks(&messages)?;
         let mut programs: Vec<Self> = messages.lines().filter_map(Self::of_message).collect();
-        ensure!(!programs.is_empty(), "cargo has built no tests");
+        ensure!(!programs.is_empty(), "cargo built no test binaries");
         let other = |program: &Self| LONGEST.len() + usize::from(program.name == LAST);
         let place = |program: &Self| LONGEST.iter().position(|name| *name == program.name).unwrap_or(other(program));
         programs.sort_by(|one, other| (place(one), &one.name).cmp(&(place(other), &other.name)));
@@ -58,7 +62,7 @@ impl TestProgram {
         COMPUTING.contains(&self.name.as_str())
     }
 
-    /// Of a message of cargo's, if that tells of one.
+    /// Parses a line of cargo's JSON output, and returns the test binary that it describes, if any.
     fn of_message(line: &str) -> Option<Self> {
         let message: Value = serde_json::from_str(line).ok()?;
         let text = |value: &Value| value.as_str().map(str::to_owned);
@@ -70,18 +74,20 @@ impl TestProgram {
         })
     }
 
-    /// Its name together with the folder of its package: tests of two packages may have one name.
+    /// Returns the name prefixed with the package directory, since two packages may have tests of
+    /// the same name.
     fn label(&self) -> String {
         format!("{}-{}", self.folder.file_name().unwrap_or_default().display(), self.name)
     }
 
-    /// Runs it in the environment that these commands have, and writes what it prints into a file.
+    /// Runs the binary with the environment variables of the given commands, and writes its output
+    /// to a file.
     fn run(&self, environment: [&Command; 2], output: &Path) -> Result<()> {
         let file = File::create(output).with_context(|| format!("cannot write {}", output.display()))?;
         let mut command = Command::new(&self.path);
         command.arg(WITH_SERVICES).args(NOT_TESTS);
         environment.into_iter().for_each(|of| command::take_environment(&mut command, of));
-        // As cargo does it.
+        // Use the same working directory and `CARGO_MANIFEST_DIR` as `cargo test`.
         command.current_dir(&self.folder).env("CARGO_MANIFEST_DIR", &self.folder);
         command.stdout(file.try_clone()?).stderr(file);
         command::run_within(&mut command, PROGRAM_MAX)
@@ -104,8 +110,9 @@ fn require_checks(messages: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs test programs, as many at a time as there are lanes. Of the commands only the environment counts: the common one, and that
-/// of each lane. What a program prints is passed on when it has ended. An error names those that failed.
+/// Runs test binaries concurrently, one at a time per lane, and prints each binary's output when it
+/// exits. `common` and `lanes` only supply environment variables. The error lists the binaries that
+/// failed.
 pub fn run_all(
     workspace: &Workspace,
     programs: Vec<TestProgram>,
@@ -125,14 +132,14 @@ pub fn run_all(
                 while let Some(program) = next() {
                     let label = program.label();
                     let output = folder.join(format!("{label}.txt"));
-                    println!("-- {label} begins; what it prints goes to {}", workspace.shown(&output));
+                    println!("-- {label} started, writing its output to {}", workspace.shown(&output));
                     let begun = Instant::now();
                     let outcome = program.run([common, lane], &output);
                     let printed = fs::read(&output).unwrap_or_default();
                     let mut sums = sums.lock().unwrap_or_else(PoisonError::into_inner);
                     sums.0.add(&printed);
                     print!("{}", String::from_utf8_lossy(&printed));
-                    println!("-- {label} ended after {:.1} s", begun.elapsed().as_secs_f64());
+                    println!("-- {label} finished in {:.1} s", begun.elapsed().as_secs_f64());
                     if let Err(error) = outcome {
                         sums.1.push(format!("{label}: {error:#}"));
                     }
@@ -192,12 +199,12 @@ mod tests {
         let folder = ScratchPath::new("harness");
         let program = |name: &str, script: &str| {
             let path = folder.join(name);
-            fs::write(&path, format!("#!/bin/sh\n{script}\n")).expect("the folder can be written");
+            fs::write(&path, format!("#!/bin/sh\n{script}\n")).expect("write the script");
             let executable = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-            fs::set_permissions(&path, executable).expect("it is ours");
+            fs::set_permissions(&path, executable).expect("make the script executable");
             TestProgram { name: name.to_owned(), path, folder: folder.to_path_buf() }
         };
-        fs::create_dir_all(&folder).expect("there is room");
+        fs::create_dir_all(&folder).expect("create the directory");
         let programs = vec![
             program("well", "echo \"test result: ok. $COUNT passed; 0 failed; 0 ignored\""),
             program("ill", "echo 'test result: FAILED. 1 passed; 2 failed; 0 ignored'; exit 101"),

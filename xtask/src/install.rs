@@ -1,4 +1,5 @@
-//! Installs the program as its users do, from a git URL and from the source package, and has each do the main job.
+//! `cargo xtask test-install`: installs `dayfly` from a git URL and from the source package, as a
+//! user would, and smoke-tests both.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -17,11 +18,11 @@ use crate::source;
 use crate::toolchain;
 use crate::workspace::{Workspace, cargo_home};
 
-/// The name of the repository that is installed from. Cargo keeps clones of it in folders that begin with it.
+/// Name of the temporary git repository. Cargo's cached clones of it have this prefix.
 const REPOSITORY: &str = "dayfly-test-install";
 
-/// The large ones of the packages that are compiled again, since their sources lie elsewhere or the tests give them more features.
-/// Optimising them would take most of the time, and shows nothing about installing.
+/// Large packages that are recompiled for the installation, because their source path or features
+/// differ from the cached build. They are built unoptimised to save time.
 const UNOPTIMISED: [&str; 18] = [
     "chrono",
     "dayfly",
@@ -43,13 +44,14 @@ const UNOPTIMISED: [&str; 18] = [
     "x509-parser",
 ];
 
-/// How long a write may take to reach the other replicas.
+/// Time limit for a write to reach the other replicas.
 const READ_MAX: Duration = Duration::from_secs(30);
 
-/// Installs in both ways, tries what was installed, and removes all of it.
+/// Installs by both methods, smoke-tests each binary, and removes the installations.
 pub fn test(workspace: &Workspace, component: &Component) -> Result<()> {
     let folder = workspace.cleared("test-install")?;
-    // So that most dependencies, wasmtime's compiler above all, are not compiled again.
+    // Reuse the existing release build, so that most dependencies, especially wasmtime's compiler,
+    // are not recompiled.
     for part in [".fingerprint", "build", "deps"].map(|part| Path::new("release").join(part)) {
         link_dependencies(&workspace.target.join(&part), &folder.join("target").join(part))?;
     }
@@ -59,11 +61,11 @@ pub fn test(workspace: &Workspace, component: &Component) -> Result<()> {
     });
     fs::remove_dir_all(folder)?;
     outcome?;
-    eprintln!("xtask: the program was installed from a git URL and from the source package, and both ran");
+    eprintln!("xtask: the installations from a git URL and from the source package both work");
     Ok(())
 }
 
-/// As with `cargo install --git URL dayfly`, which has to build the component on the way.
+/// Tests `cargo install --git URL dayfly`, which also has to build the component.
 fn from_git(workspace: &Workspace, folder: &Path) -> Result<()> {
     let repository = folder.join(REPOSITORY);
     command::run(workspace.git().args(["init", "--quiet", "--bare", "--initial-branch", "main"]).arg(&repository))?;
@@ -81,11 +83,12 @@ fn from_git(workspace: &Workspace, folder: &Path) -> Result<()> {
     outcome
 }
 
-/// As with `cargo install --path`, where only the package was unpacked.
+/// Tests `cargo install --path` on the unpacked source package.
 fn from_package(workspace: &Workspace, folder: &Path, package: &Path) -> Result<()> {
     command::run(Command::new("tar").arg("-xf").arg(package).arg("-C").arg(folder))?;
     let path = folder.join(source::NAME).join("hosts/native");
-    // It has the component: a build that needed a toolchain for that would find none of this name.
+    // The package includes the component. Set an invalid toolchain name, so that any attempt to
+    // rebuild it fails.
     install_and_try(workspace, folder, |install| install.env(toolchain::VARIABLE, "none").arg("--path").arg(path))
 }
 
@@ -104,8 +107,8 @@ fn install_and_try(
     try_out(&root.join("bin/dayfly"))
 }
 
-/// Links what was compiled into another target folder, but for what is Dayfly's own: that comes from elsewhere now, and must not
-/// take the place of what was built here.
+/// Hard-links build artifacts into another target directory. Dayfly's own artifacts are skipped,
+/// because rebuilding them through a link would overwrite the originals.
 fn link_dependencies(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in from.read_dir()? {
@@ -118,26 +121,26 @@ fn link_dependencies(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Has the program run a cluster, writes at one replica, and reads at another.
+/// Starts a local cluster with the binary, writes to one replica, and reads the value from another.
 fn try_out(program: &Path) -> Result<()> {
     let cluster = LocalCluster::start(program, &[])?;
     let address = &cluster.address;
     let path = |replica: &str| format!("/replicas/{replica}/v1/data/gcounter/visits");
     let expected = r#""value":3"#;
     let written = ask(address, "POST", &path("local-1"), r#"{"increment": 3}"#)?;
-    ensure!(written.contains(expected), "a write was answered by {written}");
+    ensure!(written.contains(expected), "unexpected response to a write: {written}");
     let deadline = Instant::now() + READ_MAX;
     loop {
         let read = ask(address, "GET", &path("local-3"), "")?;
         if read.contains(expected) {
             return Ok(());
         }
-        ensure!(Instant::now() < deadline, "another replica has not got the write, and answers {read}");
+        ensure!(Instant::now() < deadline, "the write did not reach another replica, which returned {read}");
         thread::sleep(Duration::from_millis(50));
     }
 }
 
-/// The response to a request, with its head.
+/// Sends an HTTP request and returns the raw response, including its headers.
 fn ask(address: &str, method: &str, path: &str, body: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(READ_MAX))?;

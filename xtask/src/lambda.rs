@@ -1,4 +1,4 @@
-//! The zip for AWS Lambda: the program `bootstrap`, and the component as machine code.
+//! Builds the AWS Lambda zip, which contains the `bootstrap` binary and the precompiled component.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,26 +14,29 @@ use crate::toolchain::{TARGET_ADD_LIMIT, add_target, has_target, remap_paths};
 use crate::workspace::Workspace;
 use crate::zip::{self, Entry};
 
-/// Tells tests the folder of the unpacked zip.
+/// Environment variable that passes the directory of the unpacked zip to tests.
 const FOLDER_VARIABLE: &str = "DAYFLY_TEST_LAMBDA";
-/// Tells the tests under a simulator which program to run, in place of the one that stands beside them.
+/// Environment variable that makes tests run the packaged `bootstrap` instead of the one built with
+/// them.
 const BOOTSTRAP_VARIABLE: &str = "DAYFLY_BOOTSTRAP";
-/// Tells tests the file of the program cargo-lambda, whose `lambda watch` plays Lambda.
+/// Environment variable that passes the path of cargo-lambda to tests. Its `lambda watch` command
+/// emulates Lambda.
 const EMULATOR_VARIABLE: &str = "DAYFLY_TEST_CARGO_LAMBDA";
 
-/// It brings zig, which links for an older glibc than the one of this machine.
+/// PyPI packages for the build. cargo-lambda uses zig to link against an older glibc than the local
+/// one.
 const TOOLS: [&str; 2] = ["cargo-lambda==1.9.2", "ziglang==0.17.1"];
 
-/// The glibc of provided.al2023, Lambda's newest bare system.
+/// The glibc version of Lambda's `provided.al2023` runtime.
 const GLIBC: (u32, u32) = (2, 34);
 
-/// Lambda permits 50 MB for a zip that is uploaded as it is; this is what Dayfly permits itself.
+/// Dayfly's own size budget for the zip. Lambda's limit for a direct upload is 50 MB.
 const ZIP_BYTES_MAX: usize = 15_000_000;
 
-/// What the zip holds: the names that `bootstrap` looks for beside itself (see `dayfly precompile`).
+/// The files in the zip: `bootstrap`, and the output of `dayfly precompile` that it loads.
 const FILES: [&str; 3] = ["bootstrap", "replica.cwasm", "replica.sha256"];
 
-/// Unpacks an archive, with the permissions that it holds.
+/// Python script that unpacks a zip archive and preserves file permissions.
 const UNPACK: &str = "
 import os, sys, zipfile
 with zipfile.ZipFile(sys.argv[1]) as archive:
@@ -41,7 +44,7 @@ with zipfile.ZipFile(sys.argv[1]) as archive:
         os.chmod(archive.extract(entry, sys.argv[2]), entry.external_attr >> 16)
 ";
 
-/// Processors that Lambda has.
+/// The CPU architectures that Lambda supports.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Architecture {
     X86_64,
@@ -49,7 +52,7 @@ pub enum Architecture {
 }
 
 impl Architecture {
-    /// As AWS calls it.
+    /// Returns the architecture's name in AWS.
     fn name(self) -> &'static str {
         match self {
             Self::X86_64 => "x86_64",
@@ -57,7 +60,7 @@ impl Architecture {
         }
     }
 
-    /// As Rust calls it.
+    /// Returns the Rust target triple.
     fn target(self) -> &'static str {
         match self {
             Self::X86_64 => "x86_64-unknown-linux-gnu",
@@ -76,7 +79,8 @@ impl<'a> Packager<'a> {
         Ok(Self { workspace, tools: Programs::find_or_install(workspace, "cargo-lambda", &TOOLS)? })
     }
 
-    /// Builds all programs, the one among them that compiles the component for this architecture, and makes the zip.
+    /// Builds all binaries, including a `dayfly` that can precompile for `architecture`, and
+    /// creates the zip.
     pub fn build_all(&self, component: &Component, architecture: Architecture) -> Result<PathBuf> {
         let mut build = program::cargo_build(self.workspace, component, "release");
         build.arg("--bins");
@@ -87,13 +91,14 @@ impl<'a> Packager<'a> {
         self.package(architecture)
     }
 
-    /// Makes the zip with the program that was built, and tells its size. Refuses one that Lambda would not run.
+    /// Creates the zip using the already built `dayfly` binary, and prints its size. Fails if it is
+    /// too large or needs a newer glibc than Lambda has.
     pub fn package(&self, architecture: Architecture) -> Result<PathBuf> {
         let folder = self.folder(architecture);
         command::run(&mut self.bootstrap_build(architecture)?)?;
         let mut precompile = Program::built(self.workspace).command();
         precompile.args(["precompile", "--target", architecture.name()]).arg(&folder);
-        // Our own output may be read by a program.
+        // Redirect to stderr, because xtask's stdout may be parsed by another program.
         command::run(precompile.stdout(std::io::stderr()))?;
 
         let mut parts = Vec::new();
@@ -117,8 +122,8 @@ impl<'a> Packager<'a> {
         Ok(zip)
     }
 
-    /// Tells a command's tests where the content of the zip and cargo-lambda are. What they run is unpacked from the zip, as
-    /// Lambda does it, by another program than the one that packed it.
+    /// Unpacks the zip and exports its location and that of cargo-lambda to a test command.
+    /// Unpacking with Python also checks that an independent implementation can read the archive.
     pub fn announce_to(&self, zip: &Path, command: &mut Command) -> Result<()> {
         let folder = self.workspace.cleared(zip.with_extension("unpacked"))?;
         command::run(self.tools.command("python")?.args(["-c", UNPACK]).arg(zip).arg(&folder))?;
@@ -129,19 +134,20 @@ impl<'a> Packager<'a> {
         Ok(())
     }
 
-    /// Where the files of the zip are collected.
+    /// Returns the staging directory for the zip's files.
     fn folder(&self, architecture: Architecture) -> PathBuf {
         self.workspace.target.join("lambda").join(architecture.name())
     }
 
-    /// The command that builds `bootstrap`, which needs no component. In a target folder of its own: other features and another
-    /// linker than the hosts that compile.
+    /// Returns the command that builds `bootstrap`, which does not need the component. It uses a
+    /// separate target directory, because its features and linker differ from those of the other
+    /// hosts.
     pub fn bootstrap_build(&self, architecture: Architecture) -> Result<Command> {
         let (workspace, target) = (self.workspace, architecture.target());
         let folder = self.folder(architecture);
         fs::create_dir_all(&folder)?;
         if !has_target(workspace, target) {
-            let missing = format!("the Rust in use cannot build for {target}: run `rustup target add {target}`");
+            let missing = format!("the active toolchain cannot build for {target}: run `rustup target add {target}`");
             add_target(workspace, target, TARGET_ADD_LIMIT).with_context(|| missing.clone())?;
             ensure!(has_target(workspace, target), missing);
         }
@@ -152,11 +158,11 @@ impl<'a> Packager<'a> {
             .args(["--package", "dayfly-lambda", "--bin", FILES[0], "--flatten", FILES[0], "--lambda-dir"])
             .arg(folder);
         build.arg("--target").arg(format!("{}.{}.{}", architecture.target(), GLIBC.0, GLIBC.1));
-        // The standard library comes compiled.
+        // The standard library is precompiled, so it has no source path to remap.
         remap_paths(&mut build, self.workspace, &[])?;
         build
             .env("CARGO_TARGET_DIR", &target)
-            // Would be put into the user's home.
+            // Keep zig's caches out of the user's home directory.
             .env("CARGO_ZIGBUILD_CACHE_DIR", target.join("zigbuild"))
             .env("ZIG_GLOBAL_CACHE_DIR", target.join("zig"))
             .env("ZIG_LOCAL_CACHE_DIR", target.join("zig"));
@@ -164,19 +170,21 @@ impl<'a> Packager<'a> {
     }
 }
 
-/// Refuses a program that needs a newer glibc than [`GLIBC`]. It would start here, and not on Lambda.
+/// Rejects a binary that needs a newer glibc than [`GLIBC`], since it would start locally but not
+/// on Lambda.
 fn check_glibc(program: &[u8]) -> Result<()> {
     match newest_glibc(program) {
-        None => bail!("bootstrap names no version of glibc: it is no program for Lambda's system"),
+        None => bail!("bootstrap is not linked against glibc, as Lambda's runtime expects"),
         Some(newest) if newest > GLIBC => {
-            bail!("bootstrap needs glibc {}.{}, and Lambda has {}.{}", newest.0, newest.1, GLIBC.0, GLIBC.1)
+            bail!("bootstrap needs glibc {}.{}, but Lambda has {}.{}", newest.0, newest.1, GLIBC.0, GLIBC.1)
         }
         Some(_) => Ok(()),
     }
 }
 
-/// The newest version of glibc that a program names. The table of strings holds each version that a symbol needs as
-/// `GLIBC_2.34`, ended by a zero; whatever else looks like that is counted as well, which can only refuse too much.
+/// Returns the newest glibc version that a binary requires, by scanning for NUL-terminated strings
+/// such as `GLIBC_2.34`. A false match can only make the result too high, which is the safe
+/// direction.
 pub fn newest_glibc(program: &[u8]) -> Option<(u32, u32)> {
     const PREFIX: &[u8] = b"GLIBC_";
     let starts = (0..program.len()).filter(|at| program[*at..].starts_with(PREFIX));

@@ -1,4 +1,4 @@
-//! Clippy on all code, tests included, and rustdoc. Both run at low priority.
+//! Runs clippy on all code, including tests, and then rustdoc. Both run at low CPU priority.
 
 use anyhow::Result;
 
@@ -20,10 +20,11 @@ pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &Component) 
     spin::lint_guest(workspace, toolchain)
 }
 
-/// They are a workspace of their own, which nothing else compiles.
+/// Lints the fuzz targets, which are a separate workspace that no other step compiles.
 fn fuzz_targets(workspace: &Workspace) -> Result<()> {
     let mut clippy = workspace.cargo();
     clippy.args(["clippy", "--manifest-path", "component/core/fuzz/Cargo.toml", "--locked", "--", "-D", "warnings"]);
-    // Named, so that it is not compiled: nothing is linked, and it would take a C++ compiler.
+    // Setting a libFuzzer path skips its build, which needs a C++ compiler. Clippy does not link,
+    // so the file need not exist.
     command::run(&mut command::yielding(clippy.env("CUSTOM_LIBFUZZER_PATH", workspace.target.join("libfuzzer.a"))))
 }

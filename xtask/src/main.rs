@@ -1,5 +1,5 @@
-//! `cargo xtask`: sets up, builds, runs and tests Dayfly. What it needs and does not find, it installs where it may, or
-//! it says in one line what to install.
+//! `cargo xtask`: sets up, builds, runs and tests Dayfly. Missing tools are installed when
+//! possible; otherwise the error explains what to install.
 
 mod artifact;
 mod bench;
@@ -107,7 +107,8 @@ enum Task {
     /// Build the packages, install each in a clean environment, and run a cluster there. Needs root
     /// on Debian.
     TestPackages(program::Choice),
-    /// Run only the tests of --data s3://…, against Garage, an S3-compatible server that is installed from conda-forge.
+    /// Run only the tests of --data s3://…, against Garage, an S3-compatible server that is
+    /// installed from conda-forge.
     TestBucket {
         /// Run only tests whose name contains this text.
         filter: Option<String>,
@@ -149,7 +150,8 @@ enum Task {
         /// tests/upgrade.toml.
         commits: Vec<String>,
     },
-    /// Write the fixture tests/fixtures/stored/NAME with this version, for testing later versions against.
+    /// Write the fixture tests/fixtures/stored/NAME with this version, for testing later versions
+    /// against.
     Store {
         /// The name of the fixture: the version, or its commit.
         name: String,
@@ -177,8 +179,8 @@ enum Task {
     /// prints the report. Builds the packages that it needs and starts a private RabbitMQ. Exits
     /// with 1 if it finds lost data, wrong values or growth. tests/README.md lists the checks.
     Soak(soak::Choice),
-    /// Run the experiments in crates/experiments/results.md and regenerate their tables. Ctrl-C stops the
-    /// current run.
+    /// Run the experiments in crates/experiments/results.md and regenerate their tables. Ctrl-C
+    /// stops the current run.
     ///
     /// Reports are kept. An experiment is skipped if it already has a report for the current
     /// component and the same scenario, so long experiments can be run one at a time. Table rows
@@ -233,7 +235,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Does one task. An error is one that nothing has printed yet.
+/// Runs the selected task. The caller prints any error.
 fn run(Arguments { toolchain, task }: Arguments) -> Result<ExitCode> {
     let workspace = Workspace::find()?;
     let find_toolchain = || Toolchain::find(&workspace, toolchain);

@@ -1,4 +1,4 @@
-//! What became of each conformance scenario on each runner, as a table.
+//! Formats the results of the conformance suite as a table of scenarios by runners.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,22 +7,22 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// Tells the suite into which file to write what became of its scenarios.
+/// Environment variable that names the file to which the conformance suite writes its results.
 pub const VARIABLE: &str = "DAYFLY_TEST_MATRIX";
 
-/// The runners that are no host: those in virtual time.
+/// The runners that use virtual time instead of a real host.
 const STEPPED: [&str; 2] = ["core", "component"];
 
-/// What may become of a scenario on a runner: the suite's word for it, how it is shown, and what that means.
+/// The possible results of a scenario, as `[name in the results file, table mark, legend text]`.
 const MARKS: [[&str; 3]; 5] = [
     ["passed", "ok", "passed"],
     ["failed", "FAILED", "failed"],
-    ["known", "known", "failed as tests/known-differences.toml says"],
-    ["refused", "-", "not playable there"],
+    ["known", "known", "listed in tests/known-differences.toml"],
+    ["refused", "-", "not supported by the runner"],
     ["not-run", ".", "not run"],
 ];
 
-/// A scenario's row: what became of it by runner, in the order of the columns.
+/// One scenario's results, with a mark per runner in column order.
 struct Row {
     scenario: String,
     marks: Vec<&'static str>,
@@ -31,34 +31,34 @@ struct Row {
 pub struct Matrix {
     runners: Vec<String>,
     rows: Vec<Row>,
-    /// Why it cannot be played or fails: kind and reason, then how often by runner.
+    /// Number of scenarios per runner that were unsupported or failed, keyed by mark and reason.
     reasons: BTreeMap<(&'static str, String), BTreeMap<String, usize>>,
 }
 
 impl Matrix {
-    /// Reads the file that the suite has written.
+    /// Reads the results file written by the conformance suite.
     pub fn read(file: &Path) -> Result<Self> {
-        Self::parse(&fs::read_to_string(file).context("the suite has not told what became of its scenarios")?)
+        Self::parse(&fs::read_to_string(file).context("cannot read the conformance results")?)
     }
 
     fn parse(text: &str) -> Result<Self> {
         let mut matrix = Self { runners: Vec::new(), rows: Vec::new(), reasons: BTreeMap::new() };
         for line in text.lines() {
             let [scenario, runner, word, reason] = line.split('\t').collect::<Vec<_>>()[..] else {
-                bail!("no outcome of a scenario: {line:?}");
+                bail!("malformed result line: {line:?}");
             };
             let mark = MARKS.iter().find(|[known, ..]| *known == word);
-            let [_, mark, _] = mark.with_context(|| format!("no outcome: {word:?}"))?;
+            let [_, mark, _] = mark.with_context(|| format!("unknown outcome: {word:?}"))?;
             if matrix.rows.last().is_none_or(|row| row.scenario != scenario) {
                 matrix.rows.push(Row { scenario: scenario.to_owned(), marks: Vec::new() });
             }
             let is_first = matrix.rows.len() == 1;
-            let marks = &mut matrix.rows.last_mut().context("there is a row")?.marks;
+            let marks = &mut matrix.rows.last_mut().context("the matrix has no rows")?.marks;
             if is_first {
                 matrix.runners.push(runner.to_owned());
             }
             let column = matrix.runners.get(marks.len());
-            ensure!(column.is_some_and(|column| column == runner), "{scenario} on {runner} is not in its column");
+            ensure!(column.is_some_and(|column| column == runner), "{scenario} on {runner} is out of order");
             marks.push(*mark);
             if !reason.is_empty() {
                 let of_reason = matrix.reasons.entry((*mark, reason.to_owned())).or_default();
@@ -71,7 +71,7 @@ impl Matrix {
         Ok(matrix)
     }
 
-    /// The table, its legend, and the scenarios that no host has played.
+    /// Renders the table, its legend, and the list of scenarios that ran on no real host.
     pub fn shown(&self) -> String {
         let legend = MARKS.map(|[_, mark, meaning]| (mark, format!("{mark}: {meaning}")));
         let names = self.rows.iter().map(|row| row.scenario.len()).chain(legend.iter().map(|(_, name)| name.len()));
@@ -105,7 +105,7 @@ impl Matrix {
         out
     }
 
-    /// Whether a host has played it, whatever came of it.
+    /// Returns whether the scenario ran on at least one real host, with any result.
     fn is_played(&self, row: &Row) -> bool {
         let mut cells = std::iter::zip(&self.runners, &row.marks);
         cells.any(|(runner, mark)| !STEPPED.contains(&runner.as_str()) && ["ok", "FAILED", "known"].contains(mark))
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_line_a_scenario_and_below_it_why() {
-        let shown = Matrix::parse(LINES).expect("proper").shown();
+        let shown = Matrix::parse(LINES).expect("valid results").shown();
         let lines: Vec<&str> = shown.lines().collect();
         let cells = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         assert_eq!(cells(lines[0]), ["core", "node"]);

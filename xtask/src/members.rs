@@ -13,15 +13,15 @@ use crate::command;
 use crate::program;
 use crate::workspace::Workspace;
 
-/// This crate. It is tested in its own profile.
+/// The name of this package, which is tested with the `xtask` profile.
 pub const XTASK: &str = "xtask";
-/// The Spin guest. Its tests need a broker.
+/// The package of the Spin guest, whose tests need a broker.
 pub const SPIN_GUEST: &str = "dayfly-spin";
 
-/// Returns the members that no other step tests. They run in the dev profile.
+/// Returns the workspace members that no other step tests. Their tests run in the dev profile.
 ///
 /// # Errors
-/// A manifest hides tests from `cargo test`.
+/// Fails if a manifest has a target whose tests `cargo test` would skip.
 pub fn tested_natively(workspace: &Workspace) -> Result<Vec<String>> {
     let metadata = command::capture(workspace.cargo().args(["metadata", "--no-deps", "--format-version", "1"]))?;
     remaining(&serde_json::from_str(&metadata)?)
@@ -52,7 +52,7 @@ fn check_target(target: &Value) -> Result<()> {
     Ok(())
 }
 
-/// Whether this file, or a module that it declares, contains a test function.
+/// Returns whether this file, or a module that it declares, contains a test function.
 fn has_tests(file: &Path) -> Result<bool> {
     let source = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
     if source.contains("#[test]") || source.contains("::test]") {
@@ -127,7 +127,7 @@ mod tests {
         let with_target = |target: Value| remaining(&json!({ "packages": [{ "name": "new", "targets": [target] }] }));
         let main = Workspace::find()?.root.join("xtask/src/main.rs");
         assert_eq!(with_target(json!({ "kind": ["bin"], "test": true, "src_path": main }))?, ["new"]);
-        // The tests of xtask are in its modules, not in its root file.
+        // xtask's tests are in its submodules, so this also checks that modules are searched.
         assert!(with_target(json!({ "kind": ["bin"], "test": false, "src_path": main })).is_err());
         assert!(with_target(json!({ "kind": ["test"], "test": true, "required-features": ["extra"] })).is_err());
         Ok(())

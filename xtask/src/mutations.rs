@@ -1,8 +1,8 @@
-//! Whether the tests are worth something: each bug in `tests/mutations/` is planted alone into a copy of the core, and some
-//! test must fail.
+//! Mutation testing: applies each bug in `tests/mutations/` to a copy of the core, one at a time,
+//! and checks that a test fails.
 //!
-//! A mutation is a file `NAME.mutation`: what is wrong with it, `file:` with a path in `component/core/src`, and the text to
-//! search, which stands there exactly once, with the text to put in its place.
+//! A `NAME.mutation` file contains a description, a `file:` path relative to `component/core/src`,
+//! a search text that must occur exactly once, and its replacement.
 
 use std::ffi::{OsStr, OsString};
 use std::fs;
@@ -15,16 +15,17 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::command;
 use crate::workspace::Workspace;
 
-/// How many random clusters are simulated for each mutation: enough to find each of them, and not so many as to take long.
+/// Number of simulation seeds per mutation: enough to detect every mutation while keeping the run
+/// short.
 const SEEDS: &str = "100";
-/// A mutation that makes the tests run for longer than this has made them hang, and that is found out as well.
+/// Time limit for a test binary. A mutation that makes the tests hang counts as detected.
 const LIMIT: Duration = Duration::from_secs(180);
 
 #[derive(Debug, PartialEq, Eq)]
 struct Mutation {
     name: String,
     why: String,
-    /// Where, in `component/core/src`.
+    /// The file to mutate, relative to `component/core/src`.
     file: PathBuf,
     search: String,
     replace: String,
@@ -36,18 +37,19 @@ enum Fate {
     Survived,
 }
 
-/// Plants the mutations whose name contains one of `filters`, or all if there are none, one by one. It is an error if one
-/// survives, does not compile or does not apply. With `simulated`, only those tests of the simulation run whose name contains it.
+/// Tests each mutation whose name contains one of `filters`, or all if there are no filters. Fails
+/// if a mutation survives, does not compile or does not apply. If `simulated` is set, only the
+/// simulation tests whose name contains it are run.
 pub fn check(workspace: &Workspace, filters: &[String], simulated: Option<&str>) -> Result<()> {
     let mut mutations = read_all(&workspace.root.join("tests/mutations"))?;
     mutations.retain(|mutation| filters.is_empty() || filters.iter().any(|filter| mutation.name.contains(filter)));
-    ensure!(!mutations.is_empty(), "no mutation has this in its name");
+    ensure!(!mutations.is_empty(), "no mutation matches the filters");
     let bench = Bench::prepare(workspace)?;
     let begun = Instant::now();
     match bench.test(simulated)? {
-        Fate::Survived => println!("without a mutation all tests pass ({:.0} s)", begun.elapsed().as_secs_f64()),
-        Fate::Found(tests) => bail!("without a mutation these tests fail: {}", tests.join(", ")),
-        Fate::Hung => bail!("without a mutation the tests do not end"),
+        Fate::Survived => println!("baseline: all tests pass ({:.0} s)", begun.elapsed().as_secs_f64()),
+        Fate::Found(tests) => bail!("these tests fail without any mutation: {}", tests.join(", ")),
+        Fate::Hung => bail!("the tests time out without any mutation"),
     }
     let mut faults = Vec::new();
     for mutation in &mutations {
@@ -56,8 +58,8 @@ pub fn check(workspace: &Workspace, filters: &[String], simulated: Option<&str>)
         bench.write(mutation, Ok)?;
         let time = format!("{:.0} s", begun.elapsed().as_secs_f64());
         match fate {
-            Ok(Fate::Found(tests)) => println!("{}: found by {} ({time})", mutation.name, shown(&tests)),
-            Ok(Fate::Hung) => println!("{}: found, the tests do not end ({time})", mutation.name),
+            Ok(Fate::Found(tests)) => println!("{}: detected by {} ({time})", mutation.name, shown(&tests)),
+            Ok(Fate::Hung) => println!("{}: detected by a timeout ({time})", mutation.name),
             Ok(Fate::Survived) => {
                 println!("{}: SURVIVED ({time}): {}", mutation.name, mutation.why);
                 faults.push(format!("{} survived", mutation.name));
@@ -68,12 +70,12 @@ pub fn check(workspace: &Workspace, filters: &[String], simulated: Option<&str>)
             }
         }
     }
-    println!("{} of {} mutations are found", mutations.len() - faults.len(), mutations.len());
+    println!("{} of {} mutations detected", mutations.len() - faults.len(), mutations.len());
     ensure!(faults.is_empty(), "{}", faults.join("; "));
     Ok(())
 }
 
-/// A few names, and how many more.
+/// Lists the first three test names and the number of remaining ones.
 fn shown(tests: &[String]) -> String {
     let few = tests[..tests.len().min(3)].join(", ");
     if tests.len() > 3 { format!("{few} and {} more", tests.len() - 3) } else { few }
@@ -84,7 +86,7 @@ fn read_all(folder: &Path) -> Result<Vec<Mutation>> {
     let mut files = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
     files.sort();
     let read = |file: PathBuf| {
-        ensure!(file.extension() == Some(OsStr::new("mutation")), "{} is no mutation", file.display());
+        ensure!(file.extension() == Some(OsStr::new("mutation")), "{} is not a .mutation file", file.display());
         let name = file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         Mutation::parse(&name, &fs::read_to_string(&file)?).with_context(|| format!("in {}", file.display()))
     };
@@ -99,9 +101,9 @@ impl Mutation {
             Some((why, file, search, rest.strip_suffix("\n---\n")?))
         });
         let (why, file, search, replace) =
-            parts.context("not of the form: why, `file: …`, `--- search`, text, `--- replace`, text, `---`")?;
-        ensure!(!search.trim().is_empty(), "it searches nothing");
-        ensure!(search != replace, "it changes nothing");
+            parts.context("expected a description, `file: …`, `--- search`, text, `--- replace`, text, `---`")?;
+        ensure!(!search.trim().is_empty(), "the search text is empty");
+        ensure!(search != replace, "the replacement equals the search text");
         Ok(Self {
             name: name.into(),
             why: why.into(),
@@ -113,19 +115,24 @@ impl Mutation {
 
     fn apply(&self, source: &str) -> Result<String> {
         let found = source.matches(&self.search).count();
-        ensure!(found == 1, "it does not apply: what it searches stands {found} times in {}", self.file.display());
+        ensure!(
+            found == 1,
+            "the mutation does not apply: its search text occurs {found} times in {}",
+            self.file.display()
+        );
         Ok(source.replacen(&self.search, &self.replace, 1))
     }
 }
 
-/// A workspace of the core and of the simulation with its broker alone, so that nothing large is built.
+/// A scratch workspace with only the core, the simulation and their dependencies, which builds
+/// quickly.
 struct Bench {
     folder: PathBuf,
     core: PathBuf,
     cargo: OsString,
 }
 
-/// The packages of the bench, in place of those of the workspace.
+/// The members of the scratch workspace.
 const MEMBERS: [&str; 6] =
     ["component/core", "component/crypto", "crates/amqp", "crates/host", "crates/test-support", "tests/simulation"];
 
@@ -151,13 +158,14 @@ impl Bench {
         Ok(Self { folder, core: workspace.root.join("component/core/src"), cargo })
     }
 
-    /// Writes the file that a mutation is about anew, with what this makes of the source.
+    /// Overwrites the scratch copy of the mutation's file with `change` applied to the original
+    /// source.
     fn write(&self, mutation: &Mutation, change: impl FnOnce(String) -> Result<String>) -> Result<()> {
         let source = change(fs::read_to_string(self.core.join(&mutation.file))?)?;
         Ok(fs::write(self.folder.join("component/core/src").join(&mutation.file), source)?)
     }
 
-    /// Runs the simulation and, if that finds nothing, the tests of the core.
+    /// Runs the simulation tests and, if they pass, the core's tests.
     fn test(&self, simulated: Option<&str>) -> Result<Fate> {
         for package in std::iter::once("dayfly-simulation").chain(simulated.is_none().then_some("dayfly-core")) {
             for program in self.build(package)? {
@@ -170,20 +178,20 @@ impl Bench {
         Ok(Fate::Survived)
     }
 
-    /// Builds the test programs of a package; gives where they are.
+    /// Builds the test binaries of a package and returns their paths.
     fn build(&self, package: &str) -> Result<Vec<PathBuf>> {
         let mut build = Command::new(&self.cargo);
         build.current_dir(&self.folder).env("CARGO_TARGET_DIR", self.folder.join("target"));
         build.args(["test", "--no-run", "--color", "never", "--package", package]);
         let output = build.stdin(Stdio::null()).output().context("cannot run cargo")?;
         let text = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "it does not compile:\n{text}");
+        ensure!(output.status.success(), "the build failed:\n{text}");
         let named = |line: &str| {
             let (_, path) = line.trim().strip_prefix("Executable ")?.rsplit_once('(')?;
             path.strip_suffix(')').map(|path| self.folder.join(path))
         };
         let programs: Vec<PathBuf> = text.lines().filter_map(named).collect();
-        ensure!(!programs.is_empty(), "cargo names no test program:\n{text}");
+        ensure!(!programs.is_empty(), "cargo listed no test binaries:\n{text}");
         Ok(programs)
     }
 }
@@ -199,15 +207,15 @@ fn run(program: &Path, filter: Option<&str>, folder: &Path) -> Result<Fate> {
     let status = command::status_within(&mut test, LIMIT, || !failed().is_empty())?;
     let failed = failed();
     match (status, failed.is_empty()) {
-        (Some(status), false) if status.success() => bail!("the test program succeeds, and names failed tests"),
+        (Some(status), false) if status.success() => bail!("the test binary reported failures but exited successfully"),
         (_, false) => Ok(Fate::Found(failed)),
         (None, true) => Ok(Fate::Hung),
         (Some(status), true) if status.success() => Ok(Fate::Survived),
-        (Some(status), true) => Ok(Fate::Found(vec![format!("a crash of the test program ({status})")])),
+        (Some(status), true) => Ok(Fate::Found(vec![format!("a crash of the test binary ({status})")])),
     }
 }
 
-/// The names of the tests that libtest's `output` reports as failed.
+/// Returns the names of the tests that libtest's `output` reports as failed.
 fn failed_tests(output: &str) -> Vec<String> {
     let name = |line: &str| line.strip_prefix("test ")?.strip_suffix(" ... FAILED").map(str::to_owned);
     output.lines().filter_map(name).collect()
@@ -232,7 +240,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
         }
         return Ok(());
     }
-    fs::create_dir_all(to.parent().context("a copy has a folder")?)?;
+    fs::create_dir_all(to.parent().context("the destination has no parent directory")?)?;
     fs::copy(from, to).with_context(context)?;
     Ok(())
 }
@@ -245,27 +253,29 @@ mod tests {
 
     #[test]
     fn a_mutation_is_read_and_applied() {
-        let mutation = Mutation::parse("name", TEXT).expect("it has the form");
+        let mutation = Mutation::parse("name", TEXT).expect("valid mutation");
         assert_eq!((mutation.why.as_str(), mutation.search.as_str()), ("Why.", "one\n  two"));
-        assert_eq!(mutation.apply("x\none\n  two\ny").expect("it applies"), "x\nthree\ny");
-        assert!(mutation.apply("one\n two").is_err(), "it stands nowhere");
-        assert!(mutation.apply("one\n  two one\n  two").is_err(), "it stands twice");
+        assert_eq!(mutation.apply("x\none\n  two\ny").expect("the mutation applies"), "x\nthree\ny");
+        assert!(mutation.apply("one\n two").is_err(), "the search text is missing");
+        assert!(mutation.apply("one\n  two one\n  two").is_err(), "the search text occurs twice");
     }
 
     #[test]
     fn a_mutation_may_take_away() {
         let text = TEXT.replace("three", "");
-        assert_eq!(Mutation::parse("name", &text).expect("it has the form").replace, "");
+        assert_eq!(Mutation::parse("name", &text).expect("valid mutation").replace, "");
     }
 
-    /// They are planted by hand only; this notices at once that what one searches was changed.
+    /// Mutation runs are started manually, so this test catches a stale search text as soon as the
+    /// core changes.
     #[test]
     fn all_that_are_committed_apply() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-        let mutations = read_all(&root.join("tests/mutations")).expect("they can be read");
+        let mutations = read_all(&root.join("tests/mutations")).expect("read the mutations");
         assert!(!mutations.is_empty());
         for mutation in mutations {
-            let source = fs::read_to_string(root.join("component/core/src").join(&mutation.file)).expect("it is there");
+            let source = fs::read_to_string(root.join("component/core/src").join(&mutation.file))
+                .expect("the mutated file exists");
             if let Err(error) = mutation.apply(&source) {
                 panic!("{}: {error}", mutation.name);
             }
@@ -283,9 +293,9 @@ mod tests {
     fn the_bench_has_packages_of_its_own() {
         let manifest =
             "[workspace]\nmembers = [\n    \"a\",\n]\ndefault-members = [\"a\"]\n[profile.dev]\nopt-level = 1\n";
-        let made = bench_manifest(manifest).expect("it has a workspace");
-        let made: toml::Table = made.parse().expect("it is TOML");
-        let members = made["workspace"]["members"].as_array().expect("there are some");
+        let made = bench_manifest(manifest).expect("valid workspace manifest");
+        let made: toml::Table = made.parse().expect("valid TOML");
+        let members = made["workspace"]["members"].as_array().expect("members is an array");
         assert!(members.iter().filter_map(toml::Value::as_str).eq(MEMBERS));
         assert!(made["workspace"].get("default-members").is_none());
         assert_eq!(made["profile"]["dev"]["opt-level"].as_integer(), Some(1));

@@ -1,4 +1,4 @@
-//! The packages that users install, in `target/package`, and their tests (packaging/tests).
+//! Builds the installable packages in `target/package` and runs their tests (packaging/tests).
 
 mod deb;
 mod image;
@@ -19,35 +19,37 @@ use crate::{clients, command, debian};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// What each kind of package is made from.
+/// Inputs and directories shared by all package builders.
 struct Staging<'a> {
     workspace: &'a Workspace,
-    /// Without its symbols.
+    /// The `dayfly` binary, stripped of symbols.
     program: PathBuf,
-    /// For intermediate files.
+    /// Directory for intermediate files.
     scratch: PathBuf,
-    /// For the finished packages.
+    /// Directory for the finished packages.
     output: PathBuf,
 }
 
-/// Makes all packages, and returns their folder. If one fails, the earlier packages there stay as they are.
+/// Builds all packages and returns their directory. If a build fails, existing packages are left
+/// untouched.
 pub fn make(workspace: &Workspace, program: &Program) -> Result<PathBuf> {
     let version = command::capture(program.command().arg("--version"))?;
-    ensure!(version.split_whitespace().take(2).eq(["dayfly", VERSION]), "the program is not dayfly {VERSION}");
+    ensure!(version.split_whitespace().take(2).eq(["dayfly", VERSION]), "the binary is not dayfly {VERSION}");
     debian::require(&[("strip", "binutils"), ("dpkg-shlibdeps", "dpkg-dev"), ("buildah", "buildah"), ("npm", "npm")])?;
     let scratch = workspace.cleared("package-staging")?;
     let staging = Staging { workspace, program: scratch.join("dayfly"), output: scratch.join("output"), scratch };
     fs::create_dir_all(&staging.output)?;
     command::run(Command::new("strip").arg("-o").arg(&staging.program).arg(program.path()))?;
-    deb::make(&staging).context("the Debian package")?;
-    wheel::make(&staging).context("the wheels")?;
-    npm::make(&staging).context("the npm tarballs")?;
-    image::make(&staging).context("the image")?;
+    deb::make(&staging).context("cannot build the Debian package")?;
+    wheel::make(&staging).context("cannot build the wheels")?;
+    npm::make(&staging).context("cannot build the npm tarballs")?;
+    image::make(&staging).context("cannot build the container image")?;
 
     let folder = workspace.target.join("package");
     fs::create_dir_all(&folder)?;
     for old in entries(&folder)? {
-        // A wheel's name changes with its platform tag, so the new one may not replace it.
+        // Delete old wheels: the file name includes the platform tag, so a new wheel may not
+        // overwrite the old one.
         if old.extension().is_some_and(|extension| extension == "whl") {
             fs::remove_file(old)?;
         }
@@ -64,9 +66,9 @@ pub fn make(workspace: &Workspace, program: &Program) -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// Makes the packages, installs each into an empty environment, and runs a cluster there.
+/// Builds the packages, installs each in a clean environment, and runs a cluster there.
 pub fn test(workspace: &Workspace, program: &Program) -> Result<()> {
-    ensure!(debian::is_root()?, "only root can test the packages, since that takes dpkg, chroot and runc");
+    ensure!(debian::is_root()?, "the package tests must run as root, because they use dpkg, chroot and runc");
     let mut tools = ["buildah", "docker-compose", "fish", "runc", "umoci", "zsh"].map(|name| (name, name)).to_vec();
     tools.push(("man", "man-db"));
     debian::require(&tools)?;
@@ -81,7 +83,7 @@ pub fn test(workspace: &Workspace, program: &Program) -> Result<()> {
 }
 
 impl Staging<'_> {
-    /// Copies a file of the checkout.
+    /// Copies a file, given relative to the workspace root.
     fn copy(&self, source: &str, to: &Path) -> Result<()> {
         write(to, fs::read(self.workspace.root.join(source)).with_context(|| format!("cannot read {source}"))?)
     }
@@ -93,7 +95,7 @@ impl Staging<'_> {
     }
 }
 
-/// Writes a file, and makes its folders.
+/// Writes a file, creating its parent directories.
 fn write(path: &Path, content: impl AsRef<[u8]>) -> Result<()> {
     let written = fs::create_dir_all(path.with_file_name("")).and_then(|()| fs::write(path, content));
     written.with_context(|| format!("cannot write {}", path.display()))

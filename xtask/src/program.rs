@@ -1,4 +1,5 @@
-//! The program `dayfly`, which carries the component inside, and cargo for all that contains wasmtime.
+//! Builds the `dayfly` binary, which embeds the component, and creates cargo commands for the
+//! packages that depend on wasmtime.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -51,22 +52,25 @@ impl Program {
         Command::new(&self.0)
     }
 
-    /// Becomes the program: the same process, so that Ctrl-C reaches it and its exit code is ours. Returns only an error.
+    /// Replaces this process with `dayfly`, so that it receives Ctrl-C and sets the exit code.
+    /// Returns only if `exec` fails.
     pub fn become_it(self, arguments: &[OsString]) -> Error {
         let error = self.command().args(arguments).exec();
         Err::<(), _>(error).with_context(|| format!("cannot run {}", self.0.display())).unwrap_err()
     }
 }
 
-/// `cargo build` for programs, which finds them fresh after a build of the tests.
+/// Returns a `cargo build` command for binaries that shares its artifacts with the test build.
 pub fn cargo_build(workspace: &Workspace, component: &Component, profile: &str) -> Command {
     let mut cargo = cargo_on_hosts(workspace, component, "build");
-    // There are no examples. Asking for them turns on the features that dev-dependencies ask for, as the tests do.
+    // There are no examples, but `--examples` enables the features of dev-dependencies, as a test
+    // build does.
     cargo.args(["--profile", profile, "--examples"]);
     cargo
 }
 
-/// Those packages; the simulation, whose virtual hours take minutes in any other profile; and what shares their dependencies.
+/// Packages that are built together in the release profile: those that depend on wasmtime, the
+/// simulation (which is too slow unoptimised), and packages that share their dependencies.
 pub const PACKAGES: [&str; 12] = [
     "dayfly-cli",
     "dayfly-conformance",
@@ -82,10 +86,11 @@ pub const PACKAGES: [&str; 12] = [
     "dayfly-tests",
 ];
 
-/// A cargo that works on all packages that contain wasmtime, in the release profile or one like it.
+/// Returns a cargo command that selects all packages that depend on wasmtime, for use with a
+/// release-like profile.
 ///
-/// Always on all of them, even where one would do: cargo gives dependencies the features that all selected packages ask
-/// for together, and builds wasmtime, which takes minutes, once more for each selection that differs in them.
+/// The selection is always the same, because cargo unifies features across the selected packages. A
+/// different selection could rebuild wasmtime, which takes minutes.
 pub fn cargo_on_hosts(workspace: &Workspace, component: &Component, subcommand: &str) -> Command {
     let mut cargo = workspace.cargo();
     cargo.arg(subcommand).env(component::VARIABLE, &component.path);

@@ -1,4 +1,4 @@
-//! Programs from PyPI, each set in a folder of its own under `target`: nothing of the machine's Python is changed.
+//! Installs tools from PyPI into virtualenvs under `target`, leaving the system's Python untouched.
 
 use std::env;
 use std::fs;
@@ -12,19 +12,20 @@ use crate::command;
 use crate::debian;
 use crate::workspace::Workspace;
 
-/// How long the download of one set may take; the largest is some 110 MB.
+/// Time limit for installing one virtualenv's packages. The largest download is about 110 MB.
 const DOWNLOAD_LIMIT: Duration = Duration::from_secs(480);
 
-/// A set of programs, and the Python that they are written in or came with.
+/// A Python virtualenv with a pinned set of tools.
 pub struct Programs {
     folder: PathBuf,
 }
 
 impl Programs {
-    /// Finds the set of this name, or installs it: exactly these versions, as `NAME==VERSION`.
+    /// Returns the virtualenv `name`, creating it unless it already has exactly these
+    /// `NAME==VERSION` packages.
     pub fn find_or_install(workspace: &Workspace, name: &str, packages: &[&str]) -> Result<Self> {
         let folder = workspace.target.join("tools").join(name);
-        // Written last, so that what was interrupted is begun anew, as is what has other versions.
+        // The package list is written last, so an interrupted or outdated installation is redone.
         let (installed, list) = (folder.join("installed"), packages.join("\n"));
         let programs = Self { folder };
         if fs::read_to_string(&installed).is_ok_and(|installed| installed == list) {
@@ -34,15 +35,16 @@ impl Programs {
         programs.make_folder()?;
         let mut pip = programs.command("python")?;
         pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--only-binary", ":all:"]);
-        // Of the largest set most files are never read.
+        // Skip bytecode compilation, since most of the installed files are never imported.
         pip.arg("--no-compile");
         command::run_within(pip.args(packages), DOWNLOAD_LIMIT)
-            .with_context(|| format!("{} cannot be had from PyPI", packages.join(", ")))?;
+            .with_context(|| format!("cannot install {} from PyPI", packages.join(", ")))?;
         fs::write(installed, list)?;
         Ok(programs)
     }
 
-    /// A program of the set. It finds the others of the set first.
+    /// Returns a command for a tool in the virtualenv, whose `bin` directory comes first on the
+    /// `PATH`.
     pub fn command(&self, program: &str) -> Result<Command> {
         let path = env::var_os("PATH").unwrap_or_default();
         let path = env::join_paths(std::iter::once(self.folder.join("bin")).chain(env::split_paths(&path)))?;
@@ -55,9 +57,9 @@ impl Programs {
         self.folder.join("bin").join(program)
     }
 
-    /// A Python with pip, and nothing else.
+    /// Creates an empty virtualenv with pip.
     fn make_folder(&self) -> Result<()> {
-        // Debian's Python comes without pip, and says so by failing.
+        // On Debian, `python3 -m venv` fails unless the package `python3-venv` is installed.
         let make = || command::run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&self.folder)).ok();
         debian::find_or_install("Python 3 with venv", "python3-venv", debian::install, make)
     }

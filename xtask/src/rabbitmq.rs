@@ -1,4 +1,5 @@
-//! A RabbitMQ of our own: on free loopback ports, with all that it writes in one folder, and gone when xtask is gone.
+//! Runs a private RabbitMQ on free loopback ports. It keeps all its files in one directory and
+//! stops when xtask exits.
 
 use std::fs;
 use std::io::{self, Read};
@@ -18,83 +19,87 @@ use crate::debian;
 use crate::workspace::Workspace;
 use dayfly_test_support::port::free_port;
 
-/// Tells tests the URL of a broker.
+/// Environment variable that passes the broker's URL to tests.
 pub const URL_VARIABLE: &str = "DAYFLY_TEST_BROKER";
-/// Tells tests the URL of the same broker over TLS.
+/// Environment variable that passes the broker's `amqps://` URL to tests.
 pub const TLS_URL_VARIABLE: &str = "DAYFLY_TEST_BROKER_TLS";
-/// Tells tests the file of the authority that signed the broker's certificate.
+/// Environment variable that passes tests the path of the CA certificate for the broker's TLS.
 pub const CA_VARIABLE: &str = "DAYFLY_TEST_BROKER_CA";
-/// Tells tests a program that takes the arguments of `rabbitmqctl` and acts on that broker: `stop_app` and `start_app`
-/// make a restart.
+/// Environment variable that passes tests a `rabbitmqctl` wrapper for this broker. Tests restart
+/// the broker with `stop_app` and `start_app`.
 pub const CONTROL_VARIABLE: &str = "DAYFLY_TEST_RABBITMQ";
 
-/// Tells tests the URLs of the nodes of another broker, with commas between them.
+/// Environment variable that passes tests the comma-separated node URLs of the three-node broker.
 pub const NODES_VARIABLE: &str = "DAYFLY_TEST_BROKER_NODES";
-/// Tells tests what [`CONTROL_VARIABLE`] is for each of these nodes, as a list of paths.
+/// Like [`CONTROL_VARIABLE`], but a `PATH`-style list with one wrapper per node of the three-node
+/// broker.
 pub const NODES_CONTROL_VARIABLE: &str = "DAYFLY_TEST_RABBITMQ_NODES";
 
-/// The usual port of `cargo xtask rabbitmq`: not RabbitMQ's own, which may be taken.
+/// Default port of `cargo xtask rabbitmq`. It avoids RabbitMQ's standard port, which may be in use.
 pub const PORT: u16 = 5673;
 
-/// Debian's packages. openssl makes the certificate for the tests of TLS.
+/// The Debian packages to install. openssl generates the certificates for the TLS tests.
 const PACKAGES: &str = "rabbitmq-server openssl";
 
-/// Where Debian keeps the scripts that do not insist on the user `rabbitmq`, in a folder of each version.
+/// Directory with a subdirectory per installed version. Unlike Debian's wrappers, the scripts there
+/// run as any user.
 const DEBIAN_FOLDER: &str = "/usr/lib/rabbitmq/lib";
 
-/// How long it may take to start; some seconds are usual.
+/// Time limit for the server to start, which normally takes a few seconds.
 const START_LIMIT: Duration = Duration::from_secs(120);
 
-/// How many nodes a broker has of which one may stop.
+/// Number of nodes in a clustered broker: the minimum that tolerates the loss of one.
 const NODES: u16 = 3;
 
-/// The current release, from conda-forge.
+/// The conda-forge package of the current RabbitMQ release.
 const CURRENT_PACKAGE: &str = "rabbitmq-server=4.2";
 
-/// An installed RabbitMQ.
+/// The location of an installed RabbitMQ.
 #[derive(Clone)]
 pub struct Installation {
     /// The directory with `rabbitmq-server` and `rabbitmqctl`.
     scripts: PathBuf,
-    /// The directory with `erl` and `epmd`, if they are not those on the PATH.
+    /// The directory with `erl` and `epmd`, or `None` to use those on the `PATH`.
     erlang: Option<PathBuf>,
 }
 
 impl Installation {
-    /// The system's RabbitMQ. On Debian 12 that is 3.10, the oldest supported release.
+    /// Returns the system's RabbitMQ, installing it if possible. Debian 12 has 3.10, the oldest
+    /// supported release.
     pub fn system() -> Result<Self> {
         let scripts = debian::find_or_install("RabbitMQ", PACKAGES, debian::install_servers, find)?;
         Ok(Self { scripts, erlang: None })
     }
 
-    /// The current release, or `None` if it is not installed and micromamba is not on the PATH.
+    /// Returns the current RabbitMQ release, or `None` if installing it needs micromamba and that
+    /// is missing.
     pub fn current(workspace: &Workspace) -> Result<Option<Self>> {
         let prefix = conda::find_or_install(workspace, CURRENT_PACKAGE)?;
         Ok(prefix.map(|prefix| Self { scripts: prefix.join("lib/rabbitmq/sbin"), erlang: Some(prefix.join("bin")) }))
     }
 }
 
-/// What the nodes of one broker have in common.
+/// Settings shared by all nodes of one broker.
 struct Company {
     installation: Installation,
-    /// Where the cookie stands.
+    /// The home directory, which holds the shared Erlang cookie.
     home: PathBuf,
-    /// Where the name service listens.
+    /// The port of epmd, Erlang's name service.
     name_port: u16,
-    /// The port of the first node, which the others join.
+    /// The AMQP port of the first node, which the other nodes join.
     first: u16,
 }
 
-/// The nodes of one broker. Dropping it ends them.
+/// The running nodes of one broker, which are stopped on drop.
 pub struct Nodes(Vec<RabbitMq>);
 
 impl Nodes {
-    /// Starts a broker of three nodes as [`RabbitMq::start_anew`] does.
+    /// Starts a three-node broker from the system's RabbitMQ, with empty data directories.
     pub fn start_for_tests(workspace: &Workspace) -> Result<Self> {
         Self::start_from(Installation::system()?, &workspace.cleared("rabbitmq-nodes")?)
     }
 
-    /// Starts a broker of three nodes from this installation, on free ports, in an empty directory.
+    /// Starts a three-node broker from `installation` on free ports. `directory` must be empty.
     pub fn start_from(installation: Installation, directory: &Path) -> Result<Self> {
         let ports = (0..NODES).map(|_| free_port()).collect::<io::Result<Vec<_>>>()?;
         Self::start(installation, directory, &ports)
@@ -102,19 +107,19 @@ impl Nodes {
 
     fn start(installation: Installation, folder: &Path, ports: &[u16]) -> Result<Self> {
         let company = Company { installation, home: folder.to_owned(), name_port: free_port()?, first: ports[0] };
-        // One alone has the folder for itself.
+        // A single node uses the directory itself; several nodes get a subdirectory each.
         let folder = |port: &u16| if ports.len() == 1 { folder.to_owned() } else { folder.join(port.to_string()) };
         let nodes = ports.iter().map(|port| RabbitMq::start(folder(port), *port, &company));
         nodes.collect::<Result<_>>().map(Self)
     }
 
-    /// Runs a broker on this port until this process is ended: one that keeps its data, or one of three nodes, on the next
-    /// ports as well, that keeps none.
+    /// Runs a broker until this process is stopped. A single node listens on `port` and keeps its
+    /// data between runs. Three nodes also use the next two ports and start empty.
     pub fn run_in_foreground(workspace: &Workspace, port: u16, are_three: bool) -> Result<()> {
         let ports: Vec<u16> = (port..=port.saturating_add(if are_three { NODES - 1 } else { 0 })).collect();
         for port in &ports {
             let is_free = TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
-            ensure!(is_free, "the port {port} is taken; choose another one with --port");
+            ensure!(is_free, "port {port} is in use; choose another one with --port");
         }
         let folder = match are_three {
             true => workspace.cleared(format!("rabbitmq-{port}-nodes"))?,
@@ -122,23 +127,24 @@ impl Nodes {
         };
         let mut nodes = Self::start(Installation::system()?, &folder, &ports)?;
         if let [server] = &nodes.0[..] {
-            println!("RabbitMQ runs at {}, and keeps its data in {}", server.url(), workspace.shown(&server.folder));
-            println!("rabbitmqctl for it: {}. Ctrl-C ends it.", workspace.shown(&server.control()));
+            println!("RabbitMQ is running at {}, with its data in {}", server.url(), workspace.shown(&server.folder));
+            println!("Manage it with {}. Press Ctrl-C to stop it.", workspace.shown(&server.control()));
         } else {
             for node in &nodes.0 {
-                println!("A node runs at {}; rabbitmqctl for it: {}", node.url(), workspace.shown(&node.control()));
+                println!("A node is running at {}; manage it with {}", node.url(), workspace.shown(&node.control()));
             }
-            println!("Ctrl-C ends them.");
+            println!("Press Ctrl-C to stop all nodes.");
         }
         let first = &mut nodes.0[0];
-        // Not `wait`, which would close the pipe.
+        // Poll instead of calling `wait`, which would close the supervisor's stdin and so stop the
+        // server.
         let status = loop {
             match first.watch.try_wait()? {
                 Some(status) => break status,
                 None => thread::sleep(Duration::from_millis(500)),
             }
         };
-        bail!("RabbitMQ ended ({status}); see {}", workspace.shown(&first.folder.join("server.log")));
+        bail!("RabbitMQ exited ({status}); see {}", workspace.shown(&first.folder.join("server.log")));
     }
 
     pub fn announce_to(&self, command: &mut Command) -> Result<()> {
@@ -149,8 +155,8 @@ impl Nodes {
     }
 }
 
-/// A server that runs. Dropping it ends it. So does the end of this process, however it ends: a shell watches over the
-/// server and kills it when the pipe that it reads from is closed.
+/// A running RabbitMQ node. It stops on drop or when this process dies, because a supervisor script
+/// kills it as soon as the script's stdin pipe closes.
 pub struct RabbitMq {
     folder: PathBuf,
     port: u16,
@@ -159,28 +165,30 @@ pub struct RabbitMq {
 }
 
 impl RabbitMq {
-    /// Starts one for tests. Those that run at the same time have numbers that differ.
+    /// Starts an empty broker for tests. Brokers that run concurrently need different values of
+    /// `number`.
     pub fn start_for_tests(workspace: &Workspace, number: usize) -> Result<Self> {
         Self::start_anew(workspace, &format!("rabbitmq-tests-{number}"))
     }
 
-    /// Starts one without data of before, in this folder of `target`; or says what to install, or why it did not start.
+    /// Starts the system's RabbitMQ in a subdirectory of `target`, after deleting any data from an
+    /// earlier run.
     pub fn start_anew(workspace: &Workspace, folder: &str) -> Result<Self> {
         Self::start_from(Installation::system()?, &workspace.cleared(folder)?)
     }
 
-    /// Starts one from this installation, on a free port, in an empty directory.
+    /// Starts a single-node broker from `installation` on a free port. `directory` must be empty.
     pub fn start_from(installation: Installation, directory: &Path) -> Result<Self> {
         Ok(Nodes::start(installation, directory, &[free_port()?])?.0.remove(0))
     }
 
-    /// Has it live as long as what this command runs, by which this process may be replaced: that keeps open what the
-    /// watch reads from, as its standard input.
+    /// Ties the broker's lifetime to `command` by passing it the supervisor's pipe as stdin. The
+    /// broker then survives an `exec` of that command.
     pub fn hand_over_to(mut self, command: &mut Command) {
         if let Some(kept) = self.watch.stdin.take() {
             command.stdin(kept);
         }
-        // Dropping it would wait for its end.
+        // Skip the destructor, which would wait for the broker to exit.
         std::mem::forget(self);
     }
 
@@ -208,7 +216,7 @@ impl RabbitMq {
         let text = |path: &Path| path.to_str().map(str::to_owned).with_context(|| format!("{path:?} is not UTF-8"));
         let shown = text(&folder)?;
         fs::write(folder.join("rabbitmq.conf"), configuration(&shown, port, tls_port, company.first))?;
-        // None: the management plugin costs a second of start and 60 MB.
+        // Enable no plugins: the management plugin costs a second of startup time and 60 MB.
         fs::write(folder.join("enabled_plugins"), "[].\n")?;
         let mut exports = environment(&shown, &text(&company.home)?, port, company.name_port, free_port()?);
         if let Some(erlang) = erlang {
@@ -216,7 +224,8 @@ impl RabbitMq {
         }
         fs::write(folder.join("environment"), exports)?;
         let (server, control) = (text(&scripts.join("rabbitmq-server"))?, text(&scripts.join("rabbitmqctl"))?);
-        // It is there once the server has started.
+        // This marker file is created after a successful start, and makes the supervisor restart
+        // the server.
         let started = folder.join("started");
         if started.exists() {
             fs::remove_file(&started)?;
@@ -230,7 +239,8 @@ impl RabbitMq {
         let log = fs::File::create(folder.join("server.log"))?;
         let mut command = Command::new(folder.join("watch"));
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
-        // Its own group, which it kills as a whole; and Ctrl-C at the terminal must not end the watch before its work.
+        // Use a separate process group, so that the supervisor can kill the whole group and Ctrl-C
+        // does not kill the supervisor first.
         let watch = command.process_group(0).spawn().context("cannot start RabbitMQ")?;
         let mut server = Self { folder, port, tls_port, watch };
         server.await_start()?;
@@ -261,13 +271,14 @@ impl RabbitMq {
 
 impl Drop for RabbitMq {
     fn drop(&mut self) {
-        // Closes the pipe: the watch kills its group, itself included.
+        // Closing the pipe makes the supervisor kill its process group, including itself.
         drop(self.watch.stdin.take());
         let _ = self.watch.wait();
     }
 }
 
-/// The folder with `rabbitmq-server` and `rabbitmqctl`.
+/// Returns the directory with `rabbitmq-server` and `rabbitmqctl`, or `None` if a required tool is
+/// missing.
 fn find() -> Option<PathBuf> {
     if !command::is_installed("epmd") || !command::is_installed("openssl") {
         return None;
@@ -285,7 +296,7 @@ fn speaks_amqp(port: u16) -> bool {
     stream.set_read_timeout(Some(Duration::from_secs(5))).is_ok()
         && std::io::Write::write_all(&mut stream, b"AMQP\x00\x00\x09\x01").is_ok()
         && stream.read_exact(&mut first).is_ok()
-        // A method's frame.
+        // Frame type 1 is a method frame, here the server's `Connection.Start`.
         && first == [1]
 }
 
@@ -295,8 +306,8 @@ fn script(path: &Path, text: &str) -> Result<()> {
     Ok(())
 }
 
-/// Starts the server and its name service, and kills both when the pipe is closed, or when the server does not start. One
-/// that has started is started again when it ends, since tests kill it.
+/// Returns the supervisor script. It starts epmd and the server, and kills both when its stdin
+/// closes or the first start fails. Later exits restart the server, since tests kill it on purpose.
 fn watch(server: &str, started: &str) -> String {
     format!(
         "epmd -port \"$ERL_EPMD_PORT\" -address 127.0.0.1 </dev/null &\n\
@@ -309,15 +320,15 @@ fn watch(server: &str, started: &str) -> String {
 
 fn environment(folder: &str, home: &str, port: u16, name_port: u16, node_port: u16) -> String {
     let pairs = [
-        // The cookie stands there.
+        // Erlang reads its cookie from the home directory.
         ("HOME", home.to_owned()),
         ("RABBITMQ_NODENAME", node_name(port)),
         ("ERL_EPMD_PORT", name_port.to_string()),
         ("ERL_EPMD_ADDRESS", "127.0.0.1".to_owned()),
-        // A control program that finds no server must not leave a name service behind.
+        // Stop `rabbitmqctl` from leaving a stray epmd behind when the server is not running.
         ("RABBITMQ_CTL_ERL_ARGS", "-start_epmd false".to_owned()),
         ("RABBITMQ_DIST_PORT", node_port.to_string()),
-        // Nothing of what the machine's own RabbitMQ is configured by.
+        // Ignore the configuration of any system-wide RabbitMQ.
         ("RABBITMQ_CONF_ENV_FILE", format!("{folder}/none")),
         ("RABBITMQ_CONFIG_FILE", format!("{folder}/rabbitmq.conf")),
         ("RABBITMQ_ADVANCED_CONFIG_FILE", format!("{folder}/none")),
@@ -328,9 +339,9 @@ fn environment(folder: &str, home: &str, port: u16, name_port: u16, node_port: u
         ("RABBITMQ_GENERATED_CONFIG_DIR", format!("{folder}/config")),
         ("RABBITMQ_SCHEMA_DIR", format!("{folder}/schema")),
         ("RABBITMQ_PID_FILE", format!("{folder}/pid")),
-        // Else it is written where the command is run: into the checkout.
+        // By default, Erlang writes crash dumps to the working directory, which is the checkout.
         ("ERL_CRASH_DUMP", format!("{folder}/crash.dump")),
-        // Idle schedulers must not spin beside the tests.
+        // Disable busy-waiting in Erlang's schedulers, which would take CPU time from the tests.
         (
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS",
             "-kernel inet_dist_use_interface {127,0,0,1} +sbwt none +sbwtdcpu none +sbwtdio none".to_owned(),
@@ -344,11 +355,11 @@ fn node_name(port: u16) -> String {
 }
 
 fn configuration(folder: &str, port: u16, tls_port: u16, first: u16) -> String {
-    // It joins that one when it starts for the first time.
+    // Every other node joins the first node on its first start.
     let joins = if first == port {
         String::new()
     } else {
-        // From 3.13 on, a node ignores a list that does not include itself.
+        // Since RabbitMQ 3.13, a node ignores a peer list that does not include itself.
         let (first, own) = (node_name(first), node_name(port));
         format!(
             "cluster_formation.peer_discovery_backend = classic_config\n\
@@ -368,7 +379,7 @@ fn configuration(folder: &str, port: u16, tls_port: u16, first: u16) -> String {
     )
 }
 
-/// Makes an authority and a certificate for `localhost` in this folder, if they are not there.
+/// Generates a CA and a server certificate for `localhost` in the directory, unless they exist.
 fn certify(folder: &Path) -> Result<()> {
     if folder.join("server.pem").exists() {
         return Ok(());

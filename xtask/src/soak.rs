@@ -1,4 +1,5 @@
-//! The soak: a cluster of all three hosts under load and faults (tests/src/bin/soak.rs), with all that it needs.
+//! `cargo xtask soak`: builds and starts the soak test (tests/src/bin/soak.rs), which runs a
+//! cluster of all three hosts under load and faults.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -19,7 +20,8 @@ pub struct Choice {
     /// For how many minutes there is load; starting and the last comparison come on top.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000))]
     minutes: u64,
-    /// Draw the same operations and faults again; without it, others each time. The report names the seed.
+    /// Draw the same operations and faults again; without it, others each time. The report names
+    /// the seed.
     #[arg(long, value_name = "S")]
     seed: Option<u64>,
     /// Only these kinds of faults, as the report calls them.
@@ -40,17 +42,17 @@ impl Choice {
     }
 }
 
-/// Builds and packages everything, starts a RabbitMQ, and becomes the soak: the same process, so that Ctrl-C reaches it
-/// and its exit code is ours. Returns only an error.
+/// Builds the packages, starts RabbitMQ, and replaces this process with the soak test, so that it
+/// receives Ctrl-C and sets the exit code. Returns only on failure.
 pub fn become_soak(workspace: &Workspace, toolchain: &Toolchain, component: &Component, choice: &Choice) -> Error {
     let prepared = prepare(workspace, toolchain, component);
     let error = prepared.map(|mut soak| soak.args(choice.arguments()).exec());
-    error.and_then(|error| Err::<(), _>(error).context("cannot run the soak")).unwrap_err()
+    error.and_then(|error| Err::<(), _>(error).context("cannot run the soak test")).unwrap_err()
 }
 
 fn prepare(workspace: &Workspace, toolchain: &Toolchain, component: &Component) -> Result<Command> {
     let packager = Packager::find_or_install(workspace)?;
-    // It builds all programs, the soak and the platform for Spin among them.
+    // This builds all binaries, including the soak test and the Spin emulator.
     let zip = packager.build_all(component, Architecture::X86_64)?;
     let applications = Application::package_all(workspace, toolchain, component)?;
     let mut soak = Command::new(workspace.target.join("release").join("soak"));

@@ -1,5 +1,5 @@
-//! The applications for Fermyon Spin: folders that `spin up` runs and `spin registry push` publishes. In each are a guest,
-//! which is the host of the replica there, and the replica component itself.
+//! Packages the Fermyon Spin applications as directories for `spin up` or `spin registry push`.
+//! Each contains the replica component and the guest component that hosts it.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,22 +14,25 @@ use crate::component::{self, Component};
 use crate::toolchain::{TARGET, Toolchain};
 use crate::workspace::Workspace;
 
-/// Tells tests the folder of the application for the newer Spin.
+/// Environment variable that passes tests the directory of the application for the newest Spin
+/// release.
 const PACKAGE_VARIABLE: &str = "DAYFLY_SPIN_PACKAGE";
 
-/// The guest's package.
+/// The cargo package of the guest.
 const GUEST: &str = "dayfly-spin";
 
-/// Where the templates stand in the checkout, and their files.
+/// Directory of the manifest templates, relative to the workspace root.
 const TEMPLATES: &str = "hosts/spin/templates";
 const TEMPLATE_FILES: [&str; 2] = ["spin.toml", "spinapp.yaml"];
 
-/// All that a guest may import: the replica, what Spin gives a component, and HTTP, whose client makes the calls of triggers.
+/// The only imports that a guest may have: the replica, the interfaces that Spin provides, and the
+/// HTTP client for trigger webhooks.
 pub const GUEST_IMPORTS: [&str; 9] = [
     "dayfly:replica",
     "spin:key-value",
     "spin:variables",
-    // The standard error, for whoever runs it; the bindings bring its neighbours.
+    // Only stderr is used, for logging, but the bindings import other interfaces of this package
+    // too.
     "wasi:cli",
     "wasi:clocks",
     "wasi:http/client",
@@ -38,14 +41,15 @@ pub const GUEST_IMPORTS: [&str; 9] = [
     "wasi:sockets",
 ];
 
-/// A release of Spin. They differ in the WASI that they have, and the guest is built for each from one source.
+/// A supported Spin release. Releases differ in their WASI version, so the guest is built once for
+/// each.
 pub struct Release {
     version: &'static str,
     feature: &'static str,
     folder: &'static str,
-    /// The golden file of the guest's own WIT, in the checkout.
+    /// Path of the golden file with the guest's WIT, relative to the workspace root.
     pub golden: &'static str,
-    /// What tests of its guest are called after.
+    /// Prefix for the names of the guest's checks in the test output.
     pub tests: &'static str,
 }
 
@@ -69,14 +73,15 @@ const RELEASES: [Release; 2] = [
 pub struct Application {
     pub release: &'static Release,
     folder: PathBuf,
-    /// What stands in the file of its guest.
+    /// The bytes of the guest component.
     pub guest: Vec<u8>,
 }
 
 impl Application {
-    /// Builds the guests, lays out their applications, that for the newest release first, and tells sizes.
+    /// Packages an application for each supported Spin release, and returns them newest first.
     pub fn package_all(workspace: &Workspace, toolchain: &Toolchain, replica: &Component) -> Result<Vec<Self>> {
-        // Cargo keeps one build of the guest. The newest is built last, so that `package_newest` finds it fresh.
+        // Cargo caches only one build of the guest. Build the newest last, so that `package_newest`
+        // need not rebuild it.
         let built = RELEASES.iter().rev().map(|release| Self::package(workspace, toolchain, replica, release));
         let mut applications = built.collect::<Result<Vec<_>>>()?;
         applications.reverse();
@@ -96,7 +101,7 @@ impl Application {
         let features = ["--no-default-features", "--features", release.feature];
         let guest = component::build(workspace, toolchain, GUEST, &features)?;
         let folder = workspace.target.join("spin").join(release.folder);
-        fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
+        fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
         let values = [
             ("@COMPONENT_HASH@", hash_hex(&replica.bytes)),
             ("@VARIABLES@", render::spin_variables()),
@@ -123,10 +128,11 @@ impl Application {
     }
 }
 
-/// Lints the part of the guest that is compiled for the platform alone. Debian's toolchain has no clippy.
+/// Runs clippy on the guest's WebAssembly-only code. Skipped with Debian's toolchain, which lacks
+/// clippy.
 pub fn lint_guest(workspace: &Workspace, toolchain: &Toolchain) -> Result<()> {
     if !matches!(toolchain, Toolchain::Rustup { .. }) {
-        eprintln!("xtask: the guest for Spin is not linted, for {} has no clippy", toolchain.shown());
+        eprintln!("xtask: skipping the lints of the Spin guest, because {} has no clippy", toolchain.shown());
         return Ok(());
     }
     let mut clippy = workspace.cargo();
@@ -134,19 +140,20 @@ pub fn lint_guest(workspace: &Workspace, toolchain: &Toolchain) -> Result<()> {
     command::run(&mut command::yielding(clippy.args(["--", "-D", "warnings"])))
 }
 
-/// A template with its placeholders filled in. It need not name all of them, and must not name others.
+/// Substitutes the `@NAME@` placeholders in a template. Unused values are allowed, but a
+/// placeholder without a value is an error.
 fn filled(template: &str, values: &[(&str, String)]) -> Result<String> {
     let text = values.iter().fold(template.to_owned(), |text, (name, value)| text.replace(name, value));
     let is_placeholder =
         |word: &&str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
     let pieces: Vec<&str> = text.split('@').collect();
-    // What is before the first sign and after the last one stands between no two.
+    // Skip the first and last pieces, which are not enclosed by two `@` signs.
     let left = pieces[1..].iter().rev().skip(1).copied().find(is_placeholder);
-    ensure!(left.is_none(), "nothing is filled in for @{}@", left.unwrap_or_default());
+    ensure!(left.is_none(), "no value for the placeholder @{}@", left.unwrap_or_default());
     Ok(text)
 }
 
-/// A hash as hosts write it: that of the component's bytes is shown in `/v1/status`.
+/// Returns the SHA-256 hash in lowercase hex, the format of the component hash in `/v1/status`.
 fn hash_hex(bytes: &[u8]) -> String {
     format!("{:x}", Sha256::digest(bytes))
 }
@@ -159,7 +166,7 @@ mod tests {
     fn placeholders_are_filled_in_and_none_is_forgotten() {
         let values = [("@A@", "1".to_owned()), ("@B_C@", "2".to_owned())];
         assert_eq!(filled("x@A@ @B_C@ user@host @0.1.0@ @", &values).expect("filled"), "x1 2 user@host @0.1.0@ @");
-        let error = filled("user@host @A@ @MISSING@", &values).expect_err("nobody fills it in");
+        let error = filled("user@host @A@ @MISSING@", &values).expect_err("a placeholder has no value");
         assert!(format!("{error}").contains("@MISSING@"), "{error}");
     }
 

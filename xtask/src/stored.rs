@@ -1,4 +1,5 @@
-//! What this version stores, kept for the tests of later ones (tests/fixtures/stored).
+//! `cargo xtask store`: saves this version's stored data as a fixture in tests/fixtures/stored, for
+//! the compatibility tests of later versions.
 
 use anyhow::{Result, ensure};
 
@@ -11,7 +12,8 @@ use crate::spin::Application;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
-/// Tells the test which folder to make, and whose content it is to have.
+/// Environment variable that makes the test write a fixture. Its value is `NAME:LIKE`, where `LIKE`
+/// is the fixture whose content is copied.
 const VARIABLE: &str = "DAYFLY_STORE";
 
 /// Builds all packages, starts RabbitMQ, and writes `tests/fixtures/stored/NAME` with the content
@@ -20,7 +22,7 @@ pub fn make(workspace: &Workspace, toolchain: &Toolchain, name: &str, like: &str
     let is_of_name = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
     for name in [name, like] {
         let is_name = (1..=40).contains(&name.len()) && name.bytes().all(is_of_name) && !name.starts_with('.');
-        ensure!(is_name, "{name:?} is no name: 1 to 40 of a-z, 0-9, - and .");
+        ensure!(is_name, "{name:?} is not a valid fixture name: use 1 to 40 characters from a-z, 0-9, - and .");
     }
     let component = Component::build(workspace, toolchain)?;
     let applications = Application::package_all(workspace, toolchain, &component)?;
@@ -37,6 +39,6 @@ pub fn make(workspace: &Workspace, toolchain: &Toolchain, name: &str, like: &str
         "--",
         crate::harness::WITH_SERVICES,
     ]))?;
-    // The version that wrote the fixture must pass the tests that later versions will face.
+    // Run the tests on the new fixture: the version that wrote it must be able to read it.
     command::run(test.env_remove(VARIABLE).arg(name))
 }

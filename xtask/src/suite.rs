@@ -1,4 +1,4 @@
-//! The tests, but for those of clients, packages and installing.
+//! `cargo xtask test`: runs all tests except those of the clients, packages and installation.
 
 use std::fs;
 use std::path::PathBuf;
@@ -30,23 +30,24 @@ use crate::templates;
 use crate::toolchain::{Kind, Toolchain};
 use crate::workspace::Workspace;
 
-/// Tells tests to write their golden files anew.
+/// Environment variable that makes tests overwrite their golden files.
 const BLESS_VARIABLE: &str = "DAYFLY_BLESS";
 
-/// So many tests of a file run at once at least, on however few processors: those over a broker spend most of their time
-/// waiting.
+/// Minimum number of test threads per binary, even on fewer cores. Broker tests spend most of their
+/// time waiting.
 const TEST_THREADS_MIN: usize = 4;
 
-/// So many test programs run at once, each with a RabbitMQ of its own, since some stop theirs.
+/// Number of test binaries that run concurrently. Each gets its own RabbitMQ, since some tests stop
+/// the broker.
 const LANES: usize = 2;
 
-/// Tells the conformance suite on which runners to play; without it, on all.
+/// Environment variable that restricts the conformance suite to the listed runners.
 const RUNNERS_VARIABLE: &str = "DAYFLY_TEST_RUNNERS";
-/// Those that need no package for Lambda or Spin.
+/// The conformance runners that need no Lambda or Spin package.
 const NATIVE_RUNNERS: &str = "core,component,native,program,node";
 
-/// The test programs that only `--all` runs. They need the packages for Lambda and Spin or an earlier component, which take as long to
-/// build as all the rest; or, `restart`, wait minutes for the broker.
+/// Test binaries that run only with `--all`. Most need the Lambda or Spin package or an earlier
+/// component, which double the build time; `restart` waits minutes for the broker.
 const ONLY_OF_ALL: [&str; 14] = [
     "bucket",
     "deployments",
@@ -66,15 +67,17 @@ const ONLY_OF_ALL: [&str; 14] = [
 
 #[derive(Args, Clone, Copy)]
 pub struct Choice {
-    /// Also all that needs the packages for Lambda and Spin, an earlier component or restarts of the broker, and the lints.
+    /// Also all that needs the packages for Lambda and Spin, an earlier component or restarts of
+    /// the broker, and the lints.
     #[arg(long)]
     all: bool,
-    /// Run all, and write the golden files anew instead of comparing with them. Look at the difference before you commit it.
+    /// Run all, and write the golden files anew instead of comparing with them. Look at the
+    /// difference before you commit it.
     #[arg(long)]
     bless: bool,
 }
 
-/// What `--all` builds besides the program.
+/// The artifacts that `--all` builds in addition to the `dayfly` binary.
 struct Platforms<'a> {
     packager: Packager<'a>,
     zip: PathBuf,
@@ -88,9 +91,9 @@ pub struct Suite<'a> {
     all: bool,
     bless: bool,
     tally: Tally,
-    /// The steps that have ended, and how long each took.
+    /// The name and duration of each finished step.
     ended: Vec<(&'static str, Duration)>,
-    /// What became of the scenarios, once they were played.
+    /// The results of the conformance suite, once it has run.
     matrix: Option<Matrix>,
 }
 
@@ -107,7 +110,8 @@ impl<'a> Suite<'a> {
         }
     }
 
-    /// Runs the steps until one fails, and prints what became of the scenarios, the times and the count.
+    /// Runs the steps until one fails, then prints the conformance results, step timings and test
+    /// totals.
     pub fn run(mut self) -> ExitCode {
         let outcome = thread::scope(|scope| self.steps(scope));
         if let Some(matrix) = &self.matrix {
@@ -119,38 +123,37 @@ impl<'a> Suite<'a> {
         }
         if !self.all {
             let programs = ONLY_OF_ALL.join(", ");
-            println!(
-                "\n== left to `cargo xtask test --all`\nthe lints, the scenarios on Lambda and Spin, and the tests {programs}"
-            );
+            println!("\n== not run without --all\nlints, Lambda and Spin scenarios, and the test binaries {programs}");
         }
         let mut code = ExitCode::SUCCESS;
         if let Err(error) = outcome {
             println!("\nxtask: {error:#}");
-            // A step that fails without a failed test (a lint, a compile error, a crash) is counted, or the last line
-            // would lie.
+            // Count a failure without a failed test (a lint, compile error or crash), so that the
+            // summary line does not report zero failures.
             self.tally.failed = self.tally.failed.max(1);
             code = ExitCode::FAILURE;
         }
-        // "skipped" is the word that readers of this line know; Rust's harness says "ignored" for the same.
+        // The summary line uses the conventional "skipped" for what libtest calls "ignored".
         println!("\n{} passed, {} failed, {} skipped", self.tally.passed, self.tally.failed, self.tally.ignored);
         code
     }
 
-    /// The steps. The component comes before what needs it; apart from that the quick ones come first. Builds go on in the background, on
-    /// the processor that is idle while a crate is optimised as a whole. What contains wasmtime is built in the release profile alone.
+    /// Runs all steps, with the quick ones first where dependencies allow. Builds run in the
+    /// background, to use the cores that whole-crate optimisation leaves idle. Packages that depend
+    /// on wasmtime are only built in the release profile.
     fn steps<'scope>(&mut self, background: &'scope Scope<'scope, '_>) -> Result<()>
     where
         'a: 'scope,
     {
         let workspace = self.workspace;
-        self.step("format", |_| command::run(workspace.cargo().args(["fmt", "--all", "--check"])))?;
+        self.step("check formatting", |_| command::run(workspace.cargo().args(["fmt", "--all", "--check"])))?;
         let mut lambda = None;
         if self.all {
-            let packager = self.step("tools for Lambda", |_| Packager::find_or_install(workspace))?;
+            let packager = self.step("install Lambda tools", |_| Packager::find_or_install(workspace))?;
             let mut bootstrap = command::yielding(&packager.bootstrap_build(Architecture::X86_64)?);
             lambda = Some((packager, background.spawn(move || command::run(&mut bootstrap))));
         }
-        let (toolchain, component) = self.step("component", |suite| {
+        let (toolchain, component) = self.step("build and check the component", |suite| {
             let toolchain = Toolchain::find(workspace, suite.toolchain)?;
             let component = Component::build(workspace, &toolchain)?;
             suite.check(&Artifact {
@@ -169,7 +172,7 @@ impl<'a> Suite<'a> {
         both(tested, linted)
     }
 
-    /// The steps that need the component. Calls `start_lints` once the processors are mostly idle.
+    /// Runs the steps that need the component. Calls `start_lints` once the CPUs are mostly idle.
     fn test_steps<'scope>(
         &mut self,
         background: &'scope Scope<'scope, '_>,
@@ -185,10 +188,10 @@ impl<'a> Suite<'a> {
         let on_hosts = |subcommand| program::cargo_on_hosts(workspace, component, subcommand);
         let mut build = command::yielding(on_hosts("build").args(["--release", "--bins"]));
         let built = background.spawn(move || TestProgram::build_all(&mut build));
-        self.step("tests of xtask", |suite| {
+        self.step("xtask tests", |suite| {
             suite.tests(workspace.cargo().args(["test", "--profile", "xtask", "--package", members::XTASK]))
         })?;
-        self.step("tests of the core, and of hosts without their platforms", |suite| {
+        self.step("core and library tests", |suite| {
             let packages = members::tested_natively(workspace)?;
             let packages = packages.iter().flat_map(|package| ["--package", package]);
             let mut test = workspace.cargo();
@@ -196,17 +199,18 @@ impl<'a> Suite<'a> {
             suite.tests(test.args(["test", "--no-fail-fast"]).args(packages))
         })?;
         let guests = self.all.then(|| self.build_guests(toolchain, component)).transpose()?;
-        let mut programs = self.step("build of the program and its tests", |_| joined(built))?;
-        // `cargo build --tests` leaves these out. There may be none.
-        self.step("documentation examples of the program's libraries", |suite| {
+        let mut programs = self.step("build binaries and tests", |_| joined(built))?;
+        // Doctests are run separately, since `cargo build --tests` omits them. It is fine if there
+        // are none.
+        self.step("doctests", |suite| {
             suite.count_tests(on_hosts("test").args(["--release", "--doc", "--no-fail-fast"])).map(drop)
         })?;
         programs.retain(|program| self.all || !ONLY_OF_ALL.contains(&program.name.as_str()));
-        // They are ended when they are dropped, also if the tests fail.
-        let brokers = self.step("start of RabbitMQ, for each test program that runs at a time", |_| {
+        // The brokers stop when they are dropped, even if the tests fail.
+        let brokers = self.step("start test brokers", |_| {
             (0..LANES).map(|number| RabbitMq::start_for_tests(workspace, number)).collect::<Result<Vec<_>>>()
         })?;
-        let nodes = self.step("start of a RabbitMQ of three nodes", |_| Nodes::start_for_tests(workspace))?;
+        let nodes = self.step("start three-node broker", |_| Nodes::start_for_tests(workspace))?;
         let packaging = lambda.map(|(packager, bootstrap)| {
             background.spawn(move || {
                 joined(bootstrap)?;
@@ -215,14 +219,14 @@ impl<'a> Suite<'a> {
         });
         let mut common = on_hosts("test");
         self.tell_whether_to_bless(&mut common);
-        self.step("tests of the experiments and the simulation", |suite| {
+        self.step("experiment and simulation tests", |suite| {
             LocalCluster::fill_cache(Program::built(workspace).path())?;
             let computing = programs.extract_if(.., |program| program.is_computing()).collect();
             harness::run_all(workspace, computing, &common, &[Command::new("cargo")], &mut suite.tally)
         })?;
         let mut platforms = None;
         if let Some(((application, earlier), packaging)) = guests.zip(packaging) {
-            self.step("tests of the parts of Spin's guest", |suite| {
+            self.step("Spin guest tests", |suite| {
                 let mut test = workspace.cargo();
                 brokers[0].announce_to(&mut test);
                 suite.tests(test.args([
@@ -234,13 +238,13 @@ impl<'a> Suite<'a> {
                     harness::WITH_SERVICES,
                 ]))
             })?;
-            let (zip, packager) = self.step("package for Lambda", |_| joined(packaging))?;
+            let (zip, packager) = self.step("build Lambda package", |_| joined(packaging))?;
             platforms = Some(Platforms { packager, zip, application, earlier });
         }
         nodes.announce_to(&mut common)?;
-        // The remaining tests mostly wait.
+        // The remaining tests mostly wait for I/O, which leaves CPU time for the lints.
         start_lints();
-        self.step("tests of engine, program and scenarios", |suite| {
+        self.step("integration and conformance tests", |suite| {
             suite.test_over_brokers(programs, common, platforms.as_ref(), &brokers)
         })?;
         drop((brokers, nodes));
@@ -257,11 +261,12 @@ impl<'a> Suite<'a> {
         })
     }
 
-    /// The application for the newest Spin, and the earlier components.
+    /// Builds the earlier components and checks the Spin applications and Lambda templates. Returns
+    /// the newest Spin application and the earlier components.
     fn build_guests(&mut self, toolchain: &Toolchain, component: &Component) -> Result<(Application, Vec<Earlier>)> {
         let workspace = self.workspace;
-        let earlier = self.step("earlier components", |_| Earlier::build_pinned(workspace, toolchain))?;
-        let application = self.step("applications for Spin, and checks of their guests", |suite| {
+        let earlier = self.step("build earlier components", |_| Earlier::build_pinned(workspace, toolchain))?;
+        let application = self.step("build and check Spin applications", |suite| {
             let mut applications = Application::package_all(workspace, toolchain, component)?;
             for application in &applications {
                 suite.check(&Artifact {
@@ -274,11 +279,11 @@ impl<'a> Suite<'a> {
             }
             Ok(applications.swap_remove(0))
         })?;
-        self.step("templates for Lambda", |_| templates::check(workspace))?;
+        self.step("validate Lambda templates", |_| templates::check(workspace))?;
         Ok((application, earlier))
     }
 
-    /// Of `common` only the environment counts.
+    /// Runs the test binaries that use a broker. `common` only supplies environment variables.
     fn test_over_brokers(
         &mut self,
         mut programs: Vec<TestProgram>,
@@ -302,7 +307,7 @@ impl<'a> Suite<'a> {
         }
         let threads = thread::available_parallelism().map_or(1, usize::from).max(TEST_THREADS_MIN);
         common.env("RUST_TEST_THREADS", threads.to_string());
-        // What an earlier run left must not be taken for this one's.
+        // Delete the results of an earlier run, so that they are not reported as this run's.
         let file = workspace.target.join("matrix.tsv");
         if file.exists() {
             fs::remove_file(&file)?;
@@ -314,8 +319,8 @@ impl<'a> Suite<'a> {
         outcome.and(Matrix::read(&file).map(|matrix| self.matrix = Some(matrix)))
     }
 
-    /// Tells a command's tests to write their golden files anew, or not to: a variable that was left set must not turn
-    /// comparisons off.
+    /// Sets or removes the bless variable for a test command. Removing it stops an inherited value
+    /// from disabling the golden file comparisons.
     fn tell_whether_to_bless(&self, test: &mut Command) {
         match self.bless {
             true => test.env(BLESS_VARIABLE, "1"),
@@ -325,11 +330,11 @@ impl<'a> Suite<'a> {
 
     fn check(&mut self, artifact: &Artifact<'_>) -> Result<()> {
         let passed = artifact::check(self.workspace, artifact, self.bless, &mut self.tally);
-        ensure!(passed, "the {} is not what it must be", artifact.name);
+        ensure!(passed, "checks of {} failed", artifact.name);
         Ok(())
     }
 
-    /// Runs one step, with a heading and its time.
+    /// Runs one step, printing a heading before it and its result and duration after it.
     fn step<T>(&mut self, name: &'static str, run: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         println!("\n== {name}");
         let begun = Instant::now();
@@ -341,7 +346,8 @@ impl<'a> Suite<'a> {
         outcome.map_err(|error| error.context(format!("the step \"{name}\" failed")))
     }
 
-    /// Runs `cargo test`, and counts its tests. None at all is a failure: then something was left out by mistake.
+    /// Runs `cargo test` and counts its tests. Fails if none ran, which indicates a
+    /// misconfiguration.
     fn tests(&mut self, cargo_test: &mut Command) -> Result<()> {
         ensure!(self.count_tests(cargo_test)?.passed > 0, "no test ran");
         Ok(())

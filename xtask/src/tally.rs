@@ -1,19 +1,19 @@
-//! How many tests ran, read off what Rust's test harness prints.
+//! Counts passed, failed and ignored tests by parsing libtest's output.
 
 use std::ops::AddAssign;
 
-/// Counts of tests, over all test programs of a run.
+/// Test counts, summed over the test binaries of a run.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Tally {
     pub passed: u64,
     pub failed: u64,
-    /// Tests that were not run; each says why beside its name.
+    /// Number of tests that were skipped.
     pub ignored: u64,
 }
 
 impl Tally {
-    /// Adds what one line tells: `test result: ok. 3 passed; 0 failed; 1 ignored; 0 measured; …` once a test program,
-    /// from Rust's own harness and from those that print as it does. Other lines tell nothing.
+    /// Adds the counts from a summary line such as `test result: ok. 3 passed; 0 failed; 1 ignored;
+    /// …`, which each test binary prints once. Other lines are ignored.
     pub fn add_line(&mut self, line: &str) {
         let Some(counts) = line.strip_prefix("test result: ") else { return };
         self.passed += number_before(counts, " passed");
@@ -30,18 +30,18 @@ impl AddAssign for Tally {
     }
 }
 
-/// The number that ends where a word begins; 0 if there is none.
+/// Returns the number that immediately precedes `word` in `text`, or 0 if there is none.
 fn number_before(text: &str, word: &str) -> u64 {
     let Some(end) = text.find(word) else { return 0 };
     let digits_at = text[..end].trim_end_matches(|c: char| c.is_ascii_digit()).len();
     text[digits_at..end].parse().unwrap_or(0)
 }
 
-/// Makes lines of an output that comes in pieces, and counts them.
+/// Splits streamed output into lines and sums the test counts in them.
 #[derive(Default)]
 pub struct LineCounter {
     pub tally: Tally,
-    /// The beginning of a line whose end has not come yet.
+    /// The incomplete last line of the output so far.
     unfinished: Vec<u8>,
 }
 

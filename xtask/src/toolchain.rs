@@ -1,5 +1,5 @@
-//! How to compile for `wasm32-unknown-unknown`. This target, and not one of WASI's, because a component made of it
-//! imports exactly what its WIT says.
+//! Finds or installs a toolchain for `wasm32-unknown-unknown`. This target is used instead of a
+//! WASI target so that a component imports exactly what its WIT declares.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -18,10 +18,12 @@ pub const TARGET: &str = "wasm32-unknown-unknown";
 /// The environment variable that forces a [`Kind`].
 pub const VARIABLE: &str = "DAYFLY_WASM_TOOLCHAIN";
 
-/// How long `rustup target add` may take. It loads some 20 MB, and may hang where it is cut off from the network.
+/// Time limit for `rustup target add`, which downloads about 20 MB and can hang without network
+/// access.
 pub const TARGET_ADD_LIMIT: Duration = Duration::from_secs(180);
 
-/// The same where Debian's packages are installed already: nothing is lost if it gives up.
+/// Shorter limit for `rustup target add` when Debian's toolchain is already installed as a
+/// fallback.
 const TARGET_ADD_LIMIT_BESIDE_DEBIAN: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -34,26 +36,26 @@ pub enum Kind {
 
 /// A toolchain that can compile for [`TARGET`].
 pub enum Toolchain {
-    /// The Rust in use, which has the target's standard library.
+    /// The active toolchain, which has a precompiled standard library for the target.
     Rustup { sysroot: PathBuf },
-    /// Debian's compiler, which has no such library but its source.
+    /// Debian's toolchain, which builds the target's standard library from source.
     Debian(Debian),
 }
 
 impl Toolchain {
-    /// Finds a toolchain, or installs one where that is permitted; else says what to install.
+    /// Finds a toolchain, installing one if possible. The error explains what to install.
     pub fn find(workspace: &Workspace, forced: Option<Kind>) -> Result<Self> {
         let sysroot = sysroot(workspace)?;
         if forced != Some(Kind::Debian) {
             if has_target(workspace, TARGET) {
                 return Ok(Self::Rustup { sysroot });
             }
-            eprintln!("xtask: adding the target {TARGET} to the Rust in use");
+            eprintln!("xtask: adding the target {TARGET} to the active toolchain");
             let is_beside_debian = forced.is_none() && Debian::find(&sysroot).is_ok();
             let limit = if is_beside_debian { TARGET_ADD_LIMIT_BESIDE_DEBIAN } else { TARGET_ADD_LIMIT };
             match add_target(workspace, TARGET, limit) {
                 Ok(()) if has_target(workspace, TARGET) => return Ok(Self::Rustup { sysroot }),
-                Ok(()) => eprintln!("xtask: rustup added the target to another toolchain than the one in use"),
+                Ok(()) => eprintln!("xtask: rustup added the target to a toolchain that is not the active one"),
                 Err(error) => eprintln!("xtask: {error:#}"),
             }
         }
@@ -70,10 +72,10 @@ impl Toolchain {
             Some(Kind::Debian) => by_debian,
             None => format!("{by_rustup}, or {by_debian}"),
         };
-        bail!("nothing here compiles for {TARGET}: {way_out}")
+        bail!("no installed toolchain can compile for {TARGET}: {way_out}")
     }
 
-    /// Cargo of this toolchain, told to build for [`TARGET`], without paths of this machine in what it makes.
+    /// Returns a `cargo build` command for [`TARGET`] that keeps local paths out of its output.
     pub fn cargo_build(&self, workspace: &Workspace) -> Result<Command> {
         let (mut command, source) = match self {
             Self::Rustup { sysroot } => (workspace.cargo(), vec![sysroot.join("lib/rustlib/src/rust")]),
@@ -85,7 +87,7 @@ impl Toolchain {
         Ok(command)
     }
 
-    /// Where [`Self::cargo_build`] leaves what it makes of a profile.
+    /// Returns the directory in which [`Self::cargo_build`] puts the artifacts of `profile`.
     pub fn output(&self, workspace: &Workspace, profile: &str) -> PathBuf {
         let target = match self {
             Self::Rustup { .. } => workspace.target.clone(),
@@ -96,18 +98,18 @@ impl Toolchain {
 
     pub fn shown(&self) -> &'static str {
         match self {
-            Self::Rustup { .. } => "the Rust in use",
-            Self::Debian(_) => "Debian's Rust, standard library from source",
+            Self::Rustup { .. } => "the active toolchain",
+            Self::Debian(_) => "Debian's toolchain",
         }
     }
 }
 
-/// Has the compiler name no folder of this machine in what it makes, as it would in messages of panics. `source` is
-/// where the standard library's source may be, as far as it was compiled here.
+/// Configures cargo to remap local paths, which would otherwise be embedded in panic messages.
+/// `source` lists the possible locations of the standard library's source.
 pub fn remap_paths(cargo: &mut Command, workspace: &Workspace, source: &[PathBuf]) -> Result<()> {
     let mut folders = vec![(workspace.root.clone(), "dayfly")];
-    // One folder a registry. Its name tells which mirror was used, so it is left out too. They are there already:
-    // xtask has dependencies itself.
+    // Remap each registry directory, since its name reveals which mirror was used. The directories
+    // already exist, because xtask itself has dependencies.
     let registries = cargo_home()?.join("registry").join("src");
     for registry in registries.read_dir().into_iter().flatten() {
         folders.push((registry?.path(), "crates"));
@@ -118,12 +120,12 @@ pub fn remap_paths(cargo: &mut Command, workspace: &Workspace, source: &[PathBuf
         let from = from.to_str().with_context(|| format!("{} is not UTF-8", from.display()))?;
         flags.push(format!("--remap-path-prefix={from}={to}"));
     }
-    // Set even where the user has other flags: what is made must not depend on them.
+    // Override any flags that the user has set, so that the build is reproducible.
     cargo.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\u{1f}"));
     Ok(())
 }
 
-/// Has rustup add the standard library of a target to the Rust in use.
+/// Runs `rustup target add` for the active toolchain.
 pub fn add_target(workspace: &Workspace, target: &str, limit: Duration) -> Result<()> {
     let mut add = Command::new("rustup");
     add.current_dir(&workspace.root).args(["target", "add", target]).env("RUST_BACKTRACE", "0");
@@ -135,7 +137,8 @@ fn sysroot(workspace: &Workspace) -> Result<PathBuf> {
     Ok(Path::new(printed.trim_end()).to_owned())
 }
 
-/// Whether the Rust in use has a target's standard library. (`rustc` knows the target in any case.)
+/// Returns whether the active toolchain has the standard library for `target`. `rustc` accepts a
+/// target name even if it is not installed.
 pub fn has_target(workspace: &Workspace, target: &str) -> bool {
     command::capture(rustc_in_use(workspace).args(["--target", target, "--print", "target-libdir"])).is_ok_and(
         |folder| {

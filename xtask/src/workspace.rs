@@ -1,4 +1,4 @@
-//! Where things stand.
+//! Locates the workspace and its target directory, and creates cargo and git commands for them.
 
 use std::env;
 use std::fs;
@@ -7,30 +7,31 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-/// How the variables begin that cargo sets for what it runs.
+/// Prefixes of the per-package environment variables that cargo sets for the programs it runs.
 const OF_A_PACKAGE: [&str; 4] = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_CRATE_", "CARGO_BIN_"];
 
 pub struct Workspace {
-    /// The folder of the workspace's `Cargo.toml`. Absolute.
+    /// Absolute path of the directory with the workspace's `Cargo.toml`.
     pub root: PathBuf,
-    /// Where cargo builds: `target`, or `CARGO_TARGET_DIR` if that is set. Absolute.
+    /// Absolute path of the target directory: `CARGO_TARGET_DIR` if it is set, or else `target`.
     pub target: PathBuf,
 }
 
 impl Workspace {
     pub fn find() -> Result<Self> {
-        // Cargo sets the variable for what it runs; it is right even when the folder was moved after the build.
+        // Prefer the run-time value, which is correct even if the checkout was moved after the
+        // build.
         let manifest = env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
-        let root = Path::new(&manifest).parent().context("xtask stands in no workspace")?.to_owned();
+        let root = Path::new(&manifest).parent().context("xtask is not inside a workspace")?.to_owned();
         let target = env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), |folder| root.join(folder));
         Ok(Self { root, target })
     }
 
-    /// The cargo that runs xtask, ready for more arguments.
+    /// Returns a command for the cargo that runs xtask, set up for this workspace.
     pub fn cargo(&self) -> Command {
         let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        // What cargo tells of xtask itself: build scripts that look at such variables, like that of `ring`, would be run
-        // again, with all that is built on them, whenever cargo is run by hand in between.
+        // Remove the variables that describe xtask's own package. Build scripts such as `ring`'s
+        // track them, so alternating between xtask and plain cargo would cause rebuilds.
         for (name, _) in env::vars_os() {
             if name.to_str().is_some_and(|name| OF_A_PACKAGE.iter().any(|begin| name.starts_with(begin))) {
                 command.env_remove(name);
@@ -40,15 +41,16 @@ impl Workspace {
         command
     }
 
-    /// Git, ready for what it is to do with this checkout.
+    /// Returns a git command that operates on this checkout.
     pub fn git(&self) -> Command {
         let mut git = Command::new("git");
-        // The checkout may belong to someone else, as in containers that have it from outside.
+        // Mark the checkout as safe, since it may be owned by another user, as when it is mounted
+        // into a container.
         git.current_dir(&self.root).arg("-c").arg(format!("safe.directory={}", self.root.display()));
         git
     }
 
-    /// The path of this folder in `target`, where nothing is left of an earlier run.
+    /// Deletes a subdirectory of `target`, if it exists, and returns its path.
     pub fn cleared(&self, folder: impl AsRef<Path>) -> Result<PathBuf> {
         let folder = self.target.join(folder);
         if folder.exists() {
@@ -57,16 +59,16 @@ impl Workspace {
         Ok(folder)
     }
 
-    /// A path as people read it: within the checkout, if it is in it.
+    /// Formats a path for messages, relative to the workspace root if it is inside it.
     pub fn shown<'a>(&self, path: &'a Path) -> std::path::Display<'a> {
         path.strip_prefix(&self.root).unwrap_or(path).display()
     }
 }
 
-/// Where cargo keeps the sources of dependencies and much else.
+/// Returns cargo's home directory: `CARGO_HOME`, or `~/.cargo` by default.
 pub fn cargo_home() -> Result<PathBuf> {
     match env::var_os("CARGO_HOME") {
         Some(folder) => Ok(folder.into()),
-        None => Ok(env::home_dir().context("neither CARGO_HOME nor a home folder is known")?.join(".cargo")),
+        None => Ok(env::home_dir().context("CARGO_HOME is not set and the home directory is unknown")?.join(".cargo")),
     }
 }

@@ -1,4 +1,4 @@
-//! Reproducible zip archives: equal inputs produce equal bytes.
+//! Creates reproducible zip archives: the same inputs always produce the same bytes.
 
 use std::io::{Cursor, Write};
 
@@ -6,9 +6,9 @@ use anyhow::Result;
 use zip::write::SimpleFileOptions;
 use zip::{DateTime, ZipWriter};
 
-/// A file in an archive.
+/// A file to add to a zip archive.
 pub struct Entry<'a> {
-    /// Without folders.
+    /// The file name, without any directory.
     pub name: &'a str,
     pub bytes: &'a [u8],
     pub is_executable: bool,

@@ -1,4 +1,4 @@
-//! Answers in the form in which function URLs and the API Gateway take them.
+//! Builds HTTP responses in the JSON format that function URLs and API Gateway expect.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -6,12 +6,12 @@ use dayfly_engine::contract::Response;
 use dayfly_host::http::wait::{RETRY, STREAM_HEADERS};
 use serde_json::{Map, Value, json};
 
-/// An answer of Lambda holds at most 6 MiB of JSON; some of it is not body.
+/// Lambda's 6 MiB limit on a response payload, less a safety margin.
 const ANSWER_BYTES_MAX: usize = (6 << 20) - (64 << 10);
 
 pub fn of(response: Response) -> Value {
     let status = response.status;
-    // Names that come several times are lists, in HTTP as well.
+    // Join repeated headers into a comma-separated list, which HTTP treats as equivalent.
     let mut headers: Map<String, Value> = Map::new();
     for (name, value) in response.headers {
         match headers.get_mut(&name) {
@@ -29,7 +29,8 @@ pub fn of(response: Response) -> Value {
         Err(error) => (STANDARD.encode(error.into_bytes()), true),
     };
     let answer = json!({ "statusCode": status, "headers": headers, "body": body, "isBase64Encoded": encoded });
-    // Bytes of the body can only become more in JSON, so most answers need not be measured.
+    // JSON escaping grows a body by a factor of six at most, so small responses need not be
+    // serialised to check their size.
     if body.len() > ANSWER_BYTES_MAX / 6 && answer.to_string().len() > ANSWER_BYTES_MAX {
         return error(
             507,
@@ -46,14 +47,16 @@ pub fn json(status: u16, body: &Value) -> Value {
     json!({ "statusCode": status, "headers": headers, "body": body.to_string(), "isBase64Encoded": false })
 }
 
-/// A stream without an event, after which a browser connects again. After an error it would not.
+/// Returns an event stream without events. A browser reconnects after an empty stream, but would
+/// give up after an error status.
 pub fn empty_stream() -> Value {
     let headers = Value::from_iter(STREAM_HEADERS);
     let body = String::from_utf8_lossy(RETRY);
     json!({ "statusCode": 200, "headers": headers, "body": body, "isBase64Encoded": false })
 }
 
-/// An error of the host, in the form of the API's errors (docs/reference/http-api.md), with a header if there is one.
+/// Returns an error response in the format of the HTTP API (docs/reference/http-api.md), with an
+/// optional extra header.
 pub fn error(status: u16, code: &str, message: &str, header: Option<(&str, &str)>) -> Value {
     let mut answer = json(status, &dayfly_host::http::error_body(code, message));
     if let Some((name, value)) = header {
@@ -88,7 +91,7 @@ mod tests {
     #[test]
     fn what_lambda_would_not_deliver_becomes_an_error() {
         assert_eq!(of(response(&[], vec![b'x'; 5 << 20]))["statusCode"], 200);
-        // Each of these takes six bytes in JSON.
+        // Each control character is escaped to six bytes in JSON.
         assert_eq!(of(response(&[], vec![1; 2 << 20]))["statusCode"], 507);
     }
 }

@@ -1,4 +1,5 @@
-//! Notes when the platform has an answer: the extension goes on from there.
+//! Tower middleware that records when a response has been delivered to Lambda, so that the
+//! extension can start its post-response work.
 
 use std::fmt::Debug;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! The function's settings, from its environment variables.
+//! Reads the function's settings from environment variables.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,13 +9,14 @@ use dayfly_engine::contract::Config;
 use dayfly_engine::{AmqpConfig, Confirm, KeyLimits, Keys};
 use dayfly_host::settings::{LAMBDA, Origin, ReplicaSettings, SettingError, Values, environment_variable, table};
 
-/// The shortest and longest time that a replica lingers after an answer: Lambda ends no invocation later.
+/// Allowed range of the linger time after a response. A Lambda invocation lasts 900 s at most.
 const LINGER_SECONDS: (f64, f64) = (0.0, 900.0);
 const QUIET_SECONDS: (f64, f64) = (0.05, 60.0);
-/// How long it has to be quiet by default, before it is frozen. By then it has told its root (`effects.quiet` waits for
-/// that); whoever lacks something asks after a way to the broker and back, which takes less on one continent.
+/// Default idle time before the replica is frozen. A replica only counts as idle (`effects.quiet`)
+/// after it has broadcast its state digest. A peer that is missing data then needs one broker round
+/// trip to request repair, which takes less than this within a continent.
 const QUIET_DEFAULT: Duration = Duration::from_millis(250);
-/// How long making a connection may take: a client waits for it.
+/// Timeout for connecting to the broker. It is short because a client is waiting.
 const CONNECT_MS: u64 = 5_000;
 
 #[derive(Clone, Debug)]
@@ -25,26 +26,28 @@ pub struct Environment {
     pub keys: Keys,
     pub key_limits: KeyLimits,
     pub confirm: Confirm,
-    /// Where state is stored. Nothing is sent to it before the first event.
+    /// The bucket for checkpoints, if any. It is not accessed before the first event.
     pub bucket: Option<Arc<Bucket>>,
     pub save_every: Duration,
     pub hold_folding: bool,
-    /// The hosts that triggers may call, which the component checks.
+    /// Comma-separated hosts that triggers may call. The component enforces the list.
     pub trigger_hosts: Option<String>,
-    /// Whether a write waits for others only while an earlier one is under way: unless it is said for how long.
+    /// Whether a write batch is sent immediately when no frame is in flight. False if a fixed
+    /// batching delay is configured.
     pub prompt: bool,
-    /// For how long a request waits until the replica has the whole database, before it is answered from a part.
+    /// How long a request waits for the bootstrap to finish before it is served from partial state.
     pub fill: Duration,
     pub linger: Linger,
-    /// Where the compiled component is; none: beside the program.
+    /// Directory of the precompiled component. `None` means the directory of the executable.
     pub component_dir: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Linger {
-    /// So long, if the invocation's deadline permits.
+    /// Stay awake for this long after a response, but not past the invocation's deadline.
     For(Duration),
-    /// Until it has had nothing left to do for so long, at most until the invocation's deadline.
+    /// Stay awake until the replica has been idle for this long, but not past the invocation's
+    /// deadline.
     Quiet(Duration),
 }
 
@@ -66,7 +69,8 @@ impl Environment {
             connect_ms: CONNECT_MS,
             ..AmqpConfig::new(values.required_text(&table::BROKER)?, &settings.cluster)
         };
-        let confirm = Confirm::of_word(values.text(&table::CONFIRM)).expect("the table has the same words");
+        let confirm =
+            Confirm::of_word(values.text(&table::CONFIRM)).expect("the settings table only allows valid confirm modes");
         let bucket = values.text_given(&table::DATA).map(|url| Bucket::open(url, &settings.cluster)).transpose();
         let bucket = bucket.map_err(|reason| values.reject(&table::DATA, &reason))?.map(Arc::new);
         if confirm == Confirm::Stored && bucket.is_none() {
@@ -105,7 +109,7 @@ impl Default for Logging {
 }
 
 impl Logging {
-    /// Reads the variables that `get` knows. Lambda's own choice of a format counts where there is no other.
+    /// Reads the logging settings through `get`. The format falls back to `AWS_LAMBDA_LOG_FORMAT`.
     pub fn read(get: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
         let values = values(&get)?;
         let level = values.text_given(&table::LOG_LEVEL).map_or(Self::default().level, str::to_owned);
@@ -114,7 +118,8 @@ impl Logging {
     }
 }
 
-/// An empty variable counts as unset, since the templates leave optional ones empty.
+/// Parses all settings. An empty variable counts as unset, since the deployment templates leave
+/// optional variables empty.
 fn values(get: impl Fn(&str) -> Option<String>) -> Result<Values, SettingError> {
     let lookup = |name: &str| Some((get(name).filter(|value| !value.is_empty())?, Origin::Variable(name.to_owned())));
     Values::read(LAMBDA, |name| {
@@ -156,7 +161,7 @@ mod tests {
 
     #[test]
     fn a_broker_is_all_that_is_needed() {
-        let environment = read(&[BROKER, ("AWS_REGION", "eu-north-1"), ("DAYFLY_ZONE", "")]).expect("it is well");
+        let environment = read(&[BROKER, ("AWS_REGION", "eu-north-1"), ("DAYFLY_ZONE", "")]).expect("valid settings");
         assert_eq!((environment.config.host.as_str(), environment.config.region.as_str()), ("lambda", "eu-north-1"));
         assert_eq!((environment.config.zone.as_str(), environment.config.name), ("", None));
         assert_eq!((environment.broker.cluster.as_str(), environment.broker.log_bytes), ("local", 0));
@@ -177,20 +182,20 @@ mod tests {
             ("DAYFLY_CONFIRM", "local"),
             ("LINGER", "30"),
         ]);
-        let environment = environment.expect("it is well");
+        let environment = environment.expect("valid settings");
         assert_eq!((environment.config.region.as_str(), environment.config.retention_ms), ("mine", 60_000));
         assert_eq!((environment.broker.cluster.as_str(), environment.config.cluster.as_str()), ("c-1", "c-1"));
         assert_eq!((environment.config.log_bytes, environment.broker.log_bytes), (1 << 30, 1 << 30));
         assert_eq!(environment.confirm, Confirm::Local);
         assert_eq!(environment.linger, Linger::For(Duration::from_secs(30)));
-        let linger = |value| read(&[BROKER, ("DAYFLY_LINGER", value), ("LINGER", "1")]).expect("it is well").linger;
+        let linger = |value| read(&[BROKER, ("DAYFLY_LINGER", value), ("LINGER", "1")]).expect("valid settings").linger;
         assert_eq!(linger("quiet:0.5"), Linger::Quiet(Duration::from_millis(500)));
         assert_eq!(linger("0"), Linger::For(Duration::ZERO));
     }
 
     #[test]
     fn what_is_out_of_bounds_is_named_with_its_bound() {
-        let reason = |given: &[(&str, &str)]| read(given).expect_err("it is not");
+        let reason = |given: &[(&str, &str)]| read(given).expect_err("invalid settings");
         assert!(reason(&[]).starts_with("DAYFLY_BROKER is missing"));
         for (name, value, bound) in [
             ("DAYFLY_STORE_MIB", "4000", "a number from 1 to 1024"),

@@ -1,4 +1,4 @@
-//! What the function can be invoked with.
+//! Parses invocation events: HTTP requests, wake requests and batches of RabbitMQ messages.
 
 mod http;
 mod queue;
@@ -6,7 +6,7 @@ mod queue;
 use dayfly_engine::contract::Request;
 use serde_json::Value;
 
-/// The most seconds that a wake may ask for: Lambda ends no invocation later.
+/// The longest period that a wake request may specify, which is Lambda's maximum timeout.
 pub const WAKE_SECONDS_MAX: f64 = 900.0;
 
 #[derive(Debug)]
@@ -19,7 +19,7 @@ pub enum Invocation {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Messages {
     pub bodies: Vec<Vec<u8>>,
-    /// How many others are not in base64.
+    /// Number of messages that were dropped because they are not valid base64.
     pub broken: usize,
 }
 
@@ -50,7 +50,7 @@ impl Invocation {
     }
 }
 
-/// The seconds of a wake; else what they must be.
+/// Returns the `seconds` field of a wake request, or an error that states the allowed range.
 pub fn seconds_of(wake: &Value) -> Result<f64, String> {
     let seconds = wake.get("seconds").and_then(Value::as_f64);
     let in_bounds = seconds.filter(|seconds| *seconds > 0.0 && *seconds <= WAKE_SECONDS_MAX);
@@ -67,7 +67,7 @@ mod tests {
     fn a_wake_says_for_how_long() {
         assert!(matches!(Invocation::read(json!({"wake": {"seconds": 30}})), Ok(Invocation::Wake { seconds: 30.0 })));
         for wrong in [json!({}), json!({"seconds": 0}), json!({"seconds": "30"}), json!({"seconds": 901}), json!(30)] {
-            let error = Invocation::read(json!({ "wake": wrong })).expect_err("it is none");
+            let error = Invocation::read(json!({ "wake": wrong })).expect_err("invalid event");
             assert!(error.contains("above 0 and up to 900") && error.contains("supported events are"), "{error}");
         }
     }
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn an_unknown_event_is_told_what_is_accepted() {
         for event in [json!({"source": "aws.events", "detail-type": "Scheduled Invocation"}), json!([1]), json!(null)] {
-            let error = Invocation::read(event).expect_err("it is none");
+            let error = Invocation::read(event).expect_err("invalid event");
             assert!(error.contains("rmqMessagesByQueue") && error.contains("wake"), "{error}");
         }
     }

@@ -1,4 +1,5 @@
-//! What is done with an event.
+//! Handles Lambda events by dispatching them to the replica, and keeps the replica awake after a
+//! response through the internal extension.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,29 +22,32 @@ use crate::event::{self, Invocation, Messages};
 use crate::life::{DEADLINE_MARGIN_MS, Life, NoAnswer, instant, now_ms};
 use crate::platform::{Extension, Invoked};
 
-/// An awake period is announced for at least so long, so that starting, answering and confirming fit even where nothing
-/// is to follow the answer. It is ended earlier then.
+/// Minimum length of an announced awake period. It leaves time to start, respond and get writes
+/// confirmed even with a linger time of zero, in which case the period is ended early.
 const ANSWER_MS: u64 = 5_000;
-/// What an answer that waited needs of the time that the platform grants.
+/// Time reserved before the invocation's deadline for sending the response to a long poll.
 const ANSWER_TIME: Duration = Duration::from_millis(500);
-/// How long a stream waits for its event.
+/// How long an event stream waits for its next event.
 const STREAM_MAX: Duration = Duration::from_secs(25);
-/// A browser is to connect again at once: each connection brings one event.
+/// SSE directive that makes a browser reconnect immediately, since each connection delivers only
+/// one event.
 const RETRY_AT_ONCE: &[u8] = b"retry: 10\n\n";
-/// How long before the end of its time to linger a replica is asked whether triggers need more.
+/// How long before the end of the linger time the host checks for pending triggers.
 const TRIGGERS_AHEAD: Duration = Duration::from_millis(400);
-/// How many invocations are remembered as answered. Lambda has one at a time.
+/// Number of completed request ids that are remembered. Lambda runs one invocation at a time.
 const ANSWERED_MAX: usize = 64;
-/// How long before its deadline the extension gives an invocation up, frozen replica or not.
+/// How long before an invocation's deadline the extension stops waiting, even if the replica is not
+/// frozen yet.
 const EXTENSION_MARGIN_MS: u64 = 100;
 
 pub struct Host {
     life: Life,
     gate: Option<Gate>,
     linger: Linger,
-    /// Whether an extension keeps the platform from freezing this process right after an answer.
+    /// Whether the extension is running. It stops Lambda from freezing the process right after a
+    /// response.
     lingers: AtomicBool,
-    /// Before this time in milliseconds since 1970 the extension does not end an awake period.
+    /// Unix time in milliseconds before which the extension must not end the awake period.
     lingers_until_ms: AtomicU64,
     answered: watch::Sender<VecDeque<String>>,
 }
@@ -59,10 +63,11 @@ impl Host {
         Self { life, gate, linger, lingers, lingers_until_ms, answered: watch::Sender::new(VecDeque::new()) }
     }
 
-    /// Answers an event. Without an extension the replica is frozen by then.
+    /// Handles one event. If the extension is not running, freezes the replica before returning.
     ///
     /// # Errors
-    /// The event is unknown, or is not from HTTP, where errors are answers, and could not be dealt with.
+    /// Fails if the event is unrecognised, or if a wake or queue event cannot be processed.
+    /// Failures of HTTP requests are returned as HTTP error responses instead.
     pub async fn answer(&self, event: LambdaEvent<Value>) -> Result<Value, Diagnostic> {
         let (id, began_ms) = (event.context.request_id, now_ms());
         let deadline_ms = since_1970(event.context.deadline, began_ms).saturating_sub(DEADLINE_MARGIN_MS);
@@ -71,7 +76,8 @@ impl Host {
             Ok(Invocation::Http(request)) => {
                 let mut answer = self.http(&id, request, deadline_ms).await;
                 if is_http_v2 {
-                    // `cargo lambda watch` insists on it. Not in answers to a REST API, which has no such field.
+                    // `cargo lambda watch` requires the `cookies` field, but REST APIs do not allow
+                    // it.
                     answer["cookies"] = Value::Array(Vec::new());
                 }
                 Ok(answer)
@@ -92,7 +98,7 @@ impl Host {
         outcome
     }
 
-    /// Has the replica say farewell, if there is one, until this time at most.
+    /// Shuts the replica down gracefully, if one is running. Returns by `deadline`.
     pub async fn leave(&self, deadline: Instant) {
         self.life.leave(deadline).await;
     }
@@ -136,7 +142,8 @@ impl Host {
         }
     }
 
-    /// Has a request answered, at latest after its patience, and in time for the platform.
+    /// Runs a long poll: repeats the request until its condition is met, the timeout expires, or
+    /// the invocation's deadline is near.
     async fn answer_within(
         &self,
         request: &Request,
@@ -154,8 +161,8 @@ impl Host {
         }
     }
 
-    /// One event of a stream. The platform takes an answer only as a whole, so a browser has the next event when it connects again,
-    /// which it does by itself.
+    /// Serves one event of a server-sent event stream. Lambda buffers the whole response, so the
+    /// stream ends after one event and the browser reconnects for the next.
     async fn event(&self, request: &Request, waits: &Waits, deadline_ms: u64) -> Result<Response, NoAnswer> {
         let mut request = request.clone();
         if let Some(last) = &waits.last_event {
@@ -195,7 +202,8 @@ impl Host {
         }
     }
 
-    /// Has the replica be awake, and answers when it is complete, at latest when half of the time is over.
+    /// Keeps the replica awake for `seconds`. Responds once it has bootstrapped, or after half of
+    /// that period at the latest.
     async fn wake(&self, seconds: f64, deadline_ms: u64) -> Result<Value, NoAnswer> {
         let began_ms = now_ms();
         let wanted = Duration::from_secs_f64(seconds);
@@ -216,8 +224,8 @@ impl Host {
         .to_json())
     }
 
-    /// Hands in what an event source took from the broker. It succeeds when what was made of it is safe: the event
-    /// source has the broker forget the messages then.
+    /// Delivers messages from a RabbitMQ event source to the replica. Succeeds only once the frames
+    /// produced from them are confirmed, because the event source then acknowledges the messages.
     async fn messages(&self, messages: Messages, deadline_ms: u64) -> Result<Value, Diagnostic> {
         let (received, broken) = (messages.bodies.len(), messages.broken);
         if broken > 0 {
@@ -237,7 +245,7 @@ impl Host {
         }
     }
 
-    /// How long the replica may be awake for an invocation.
+    /// Returns the awake period to grant the replica for one invocation.
     fn grant(&self, deadline_ms: u64) -> Grant {
         let now_ms = now_ms();
         match self.linger {
@@ -253,13 +261,15 @@ impl Host {
         }
     }
 
-    /// From now on [`Host::linger`] goes on after answers. To be called before the first event.
+    /// Records that [`Host::linger`] will freeze the replica after each response. Must be called
+    /// before the first event.
     pub fn will_linger(&self) {
         self.lingers.store(true, Ordering::SeqCst);
     }
 
-    /// Keeps the platform from freezing this process until the replica is frozen, invocation for invocation. Ends when
-    /// the extension does; from then on replicas are frozen before the answer.
+    /// Runs the extension loop, which after each invocation stops Lambda from freezing the process
+    /// until the replica has suspended. Returns if the extension fails; the replica is then frozen
+    /// before each response.
     pub async fn linger(&self, extension: &Extension) {
         loop {
             match extension.next().await {
@@ -287,7 +297,7 @@ impl Host {
         let Ok(Some(present)) = timeout_at(deadline, self.life.present()).await else { return };
         if let Linger::For(_) = self.linger {
             let until = instant(self.lingers_until_ms.load(Ordering::SeqCst)).min(deadline);
-            // Before the replica begins to freeze by itself.
+            // Check for pending triggers before the replica starts to freeze by itself.
             if !present.frozen(until.checked_sub(TRIGGERS_AHEAD).unwrap_or(until)).await {
                 present.finish_triggers(deadline).await;
             }
@@ -303,8 +313,9 @@ impl Host {
     }
 }
 
-/// A deadline in milliseconds since 1970, as Lambda gives it. `cargo lambda watch` gives how much time there is: ten
-/// minutes. A time that is before 2001, when there was no Lambda, is taken for that.
+/// Converts a deadline to Unix time in milliseconds. Lambda sends an absolute time, but `cargo
+/// lambda watch` sends the remaining time (ten minutes). Values before the year 2001 are therefore
+/// treated as relative.
 fn since_1970(deadline_ms: u64, now_ms: u64) -> u64 {
     const YEAR_2001_MS: u64 = 978_307_200_000;
     if deadline_ms < YEAR_2001_MS { now_ms + deadline_ms } else { deadline_ms }
@@ -317,7 +328,7 @@ fn failure(kind: &str, error: &impl ToString) -> Diagnostic {
 fn refusal(error: &NoAnswer) -> Value {
     let header = match error {
         NoAnswer::NoReplica(_) => Some(("retry-after", "1")),
-        // What may have been applied is not to be repeated unseen.
+        // The write may have been applied, so do not invite an automatic retry.
         NoAnswer::InDoubt => None,
     };
     answer::error(503, "no_replica", &error.to_string(), header)
@@ -331,7 +342,7 @@ mod tests {
     fn a_deadline_that_counts_from_the_event_is_understood() {
         let now_ms = 1_800_000_000_000;
         assert_eq!(since_1970(600_000, now_ms), now_ms + 600_000);
-        // Also one that is over.
+        // An absolute deadline in the past is left unchanged.
         assert_eq!(since_1970(now_ms - 1, now_ms), now_ms - 1);
     }
 }

@@ -1,5 +1,7 @@
-//! The replica of this execution environment: started by the first event, since what is initialised before it may be
-//! cloned; awake as long as invocations grant; started anew when it has ended.
+//! Manages the replica of this execution environment.
+//!
+//! The replica is started by the first event, because Lambda may clone state that is initialised
+//! earlier. It stays awake for as long as invocations allow, and is replaced if it stops.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -17,18 +19,20 @@ use tracing::{info, warn};
 
 use crate::environment::Environment;
 
-/// How long before the platform's deadline a replica has to be frozen: the link is given up, and the platform told.
+/// How long before Lambda's deadline the replica must be frozen, to leave time for detaching from
+/// the broker and reporting to Lambda.
 pub const DEADLINE_MARGIN_MS: u64 = 500;
-/// How long before the end of its awake period it begins to freeze: its last frames go to the broker and are confirmed,
-/// across an ocean if need be.
+/// How long before the end of its awake period the replica starts to freeze. This is enough for a
+/// broker on another continent to confirm the last frames.
 const FREEZE_MARGIN_MS: u64 = 250;
-/// How long it takes at most to give up the link after that.
+/// Time allowed for detaching from the broker at the end of a freeze.
 const DETACH_MAX: Duration = Duration::from_millis(FREEZE_MARGIN_MS);
-/// How long a freeze waits for a broker that takes nothing, where the answer waits for the freeze.
+/// How long a freeze waits for a stalled broker when the freeze is delaying a response.
 const FREEZE_PATIENCE: Duration = Duration::from_secs(2);
-/// For how much longer triggers keep a replica awake whose time is over: for one call, and the broker's round trips around it.
+/// How long pending triggers can extend an awake period: enough for one webhook call and the broker
+/// round trips around it.
 const TRIGGERS_MAX: Duration = Duration::from_secs(15);
-/// How often it is asked meanwhile whether they are done.
+/// Interval for polling whether pending triggers have finished.
 const TRIGGERS_LOOK: Duration = Duration::from_millis(50);
 const CONFIRM_MS: u64 = 10_000;
 
@@ -36,7 +40,8 @@ pub struct Life {
     runtime: Runtime,
     broker: Arc<dyn Broker>,
     environment: Environment,
-    /// Held while one is started, so that there is one.
+    /// The running replica, if any. The lock is held during a start, so that only one replica
+    /// starts.
     present: Mutex<Option<Present>>,
 }
 
@@ -56,24 +61,26 @@ impl Present {
         self.filled_ms.get_or_init(|| u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX));
     }
 
-    /// Waits until it is frozen or has ended, at most until then; whether it is.
+    /// Waits until the replica is frozen or has stopped. Returns `false` if `until` passes first.
     pub async fn frozen(&self, until: Instant) -> bool {
         let mut report = self.replica.watch();
         let frozen = report.wait_for(|report| !matches!(report.phase, Phase::Awake { .. }));
-        // A report that is no longer written is that of a replica that has ended.
+        // A closed channel means that the replica has stopped, which counts as frozen.
         timeout_at(until, frozen).await.is_ok()
     }
 
-    /// Freezes it once what it has accepted is sent, or the broker has taken nothing for as long as `patience`; at latest at
-    /// `deadline`. What is not sent by then stays with it, and goes out after the thaw.
+    /// Freezes the replica once all accepted writes are sent, the broker has made no progress for
+    /// the given timeout, or `deadline` passes. Unsent writes stay in memory and are sent after the
+    /// thaw.
     pub async fn freeze(&self, patience: Duration, deadline: Instant) {
         let patience = patience.min(deadline.saturating_duration_since(Instant::now()).saturating_sub(DETACH_MAX));
-        // Where even that is too long, the platform freezes it in the midst, and it goes on after the thaw.
+        // If the deadline passes, Lambda freezes the process mid-suspend, and the suspend continues
+        // after the thaw.
         let _ = timeout_at(deadline, self.replica.suspend_within(patience)).await;
     }
 
-    /// Keeps it awake while a trigger is about to fire or makes a call. That prolongs its awake period, so the caller has to freeze it
-    /// afterwards.
+    /// Keeps the replica awake while a trigger is due or its webhook call is in progress. This
+    /// extends the awake period, so the caller must freeze the replica afterwards.
     pub async fn finish_triggers(&self, deadline: Instant) {
         let last = deadline.checked_sub(Duration::from_millis(DEADLINE_MARGIN_MS)).unwrap_or(deadline);
         let left = TRIGGERS_MAX.min(last.saturating_duration_since(Instant::now()));
@@ -86,13 +93,13 @@ impl Present {
                 sleep(TRIGGERS_LOOK).await;
             }
         };
-        // A trigger that is not done by then is left to the next replica that is awake.
+        // A trigger that does not finish in time is left to the next replica that is awake.
         if !left.is_zero() {
             let _ = timeout(left, finished).await;
         }
     }
 
-    /// What the component tells of itself; null while it is frozen.
+    /// Returns the replica's `/v1/status` document, or JSON null while it is frozen.
     pub async fn status(&self) -> Value {
         let (method, path) = ("GET".into(), "/v1/status".into());
         let request = Request { method, path, query: String::new(), headers: vec![], body: vec![] };
@@ -111,12 +118,12 @@ impl Present {
         }
     }
 
-    /// Waits until it is complete, at most so long; whether it is.
+    /// Waits up to `within` for the bootstrap to finish, and returns whether it did.
     pub async fn complete(&self, within: Duration) -> bool {
         let mut report = self.replica.watch();
         let complete = matches!(timeout(within, report.wait_for(|report| report.complete)).await, Ok(Ok(_)));
         if complete {
-            // Who waits for the same beside this may come to it later.
+            // The background task that records the bootstrap time may not have run yet.
             self.note_filled();
         }
         complete
@@ -125,10 +132,10 @@ impl Present {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoAnswer {
-    /// There is no replica: nothing was applied.
+    /// No replica is available, so the request was not applied.
     #[error("{0}; nothing was applied: retry the request")]
     NoReplica(String),
-    /// It ended, or the time was over, after it had taken the request.
+    /// The replica accepted the request, but stopped or timed out before responding.
     #[error("the replica did not respond: a write may or may not have been applied")]
     InDoubt,
 }
@@ -143,16 +150,17 @@ impl Life {
         self.present.lock().await.clone()
     }
 
-    /// The replica, awake as granted. A new one is started if there is none, or it has ended.
+    /// Returns the replica after waking it with `grant`. Starts a new replica if none is running.
     ///
     /// # Errors
-    /// [`NoAnswer::NoReplica`]: there is none by `deadline`, since the broker cannot be reached, say. The next event
-    /// tries again.
+    /// [`NoAnswer::NoReplica`] if no replica is available by `deadline`, for example because the
+    /// broker is unreachable. The next event tries again.
     pub async fn awake(&self, grant: Grant, deadline: Instant) -> Result<Present, NoAnswer> {
         let too_late = |_| NoAnswer::NoReplica("timed out waiting for a broker connection and a replica".to_owned());
         let mut present = timeout_at(deadline, self.present.lock()).await.map_err(too_late)?;
         if let Some(known) = present.clone() {
-            // It waits a bounded time for the broker; what does not fit before the deadline goes on after the thaw.
+            // `grant` waits a bounded time for the broker. If the deadline passes first, it
+            // continues after the next thaw.
             if timeout_at(deadline, known.replica.grant(grant)).await.map_err(too_late)? {
                 return Ok(known);
             }
@@ -189,31 +197,36 @@ impl Life {
         let present = Present { replica, started, filled_ms: Arc::new(OnceLock::new()) };
         let (mut report, filled) = (present.replica.watch(), Arc::downgrade(&present.filled_ms));
         tokio::spawn(async move {
-            // It ends with the replica, which it does not keep.
+            // This task exits when the replica stops, and holds no reference that keeps it alive.
             if report.wait_for(|report| report.complete).await.is_ok()
                 && let Some(filled) = filled.upgrade()
             {
                 filled.get_or_init(|| u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX));
             }
         });
-        // Its first period begins with it; once this returns, it has begun.
+        // The first awake period starts with the replica. Repeating the grant waits until it has
+        // begun.
         if !present.replica.grant(grant).await {
             return Err(NoAnswer::NoReplica(present.replica.ended().await.to_string()));
         }
         Ok(present)
     }
 
-    /// Has the replica answer, awake as granted. A new one is given some time to be filled before.
+    /// Wakes the replica with `grant` and runs a request on it. A new replica first gets some time
+    /// to bootstrap.
     pub async fn invoke(&self, request: &Request, grant: Grant, deadline: Instant) -> Result<Response, NoAnswer> {
-        // It may end, or fall quiet, between the grant and the request; twice in a row it does not.
+        // The replica may stop or go idle between the grant and the request, so retry once.
         for _ in 0..2 {
             let present = self.awake(grant, deadline).await?;
-            // Else what the others have might be missed. Who is not complete by then answers from what it has, and says so.
+            // Wait for the bootstrap, so that the response includes the peers' data. After the
+            // timeout, the replica responds from partial state and marks the response as
+            // incomplete.
             let rest = deadline.saturating_duration_since(Instant::now());
             present.complete(self.environment.fill.min(rest / 2)).await;
             match timeout_at(deadline, present.replica.invoke(request.clone())).await {
                 Ok(Ok(response)) => return Ok(response),
-                // The period ended while the request waited for a lease: another try would be cut off, and be in doubt.
+                // The awake period ended while the request waited for a counter lease. A retry
+                // would be cut off with an unknown outcome.
                 Ok(Err(InvokeError::NotTaken)) if now_ms() + 2 * FREEZE_MARGIN_MS >= grant.until_ms => break,
                 Ok(Err(InvokeError::NotTaken)) => {}
                 Ok(Err(InvokeError::InDoubt)) | Err(_) => return Err(NoAnswer::InDoubt),
@@ -224,12 +237,13 @@ impl Life {
 
     pub async fn leave(&self, deadline: Instant) {
         if let Ok(Some(present)) = timeout_at(deadline, self.present()).await {
-            // What does not fit is as after a kill.
+            // If the graceful shutdown times out, peers treat the replica as killed.
             let _ = timeout_at(deadline, present.replica.leave()).await;
         }
     }
 
-    /// Freezes the replica as [`Present::freeze`] does, if there is one that is awake, while a client waits for its answer.
+    /// Freezes the replica, if any, with [`Present::freeze`]. Uses a short timeout, because a
+    /// client is waiting for its response.
     pub async fn freeze(&self, deadline: Instant) {
         if let Ok(Some(present)) = timeout_at(deadline, self.present()).await {
             present.finish_triggers(deadline).await;
@@ -239,7 +253,7 @@ impl Life {
     }
 }
 
-/// Logs what goes wrong with the bucket, until the replica ends.
+/// Logs checkpoint store errors until the replica stops.
 async fn log_storing(replica: String, mut reports: watch::Receiver<Report>) {
     let mut logged = 0;
     while let Ok(report) = reports.wait_for(|report| report.vault_errors > logged).await {
@@ -250,7 +264,7 @@ async fn log_storing(replica: String, mut reports: watch::Receiver<Report>) {
 
 impl fmt::Debug for Present {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Present").field("replica", &self.replica).field("started", &self.started).finish()
+        f.debug_struct("RunningReplica").field("replica", &self.replica).field("started", &self.started).finish()
     }
 }
 

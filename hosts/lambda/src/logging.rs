@@ -1,4 +1,4 @@
-//! Logs: events of `tracing` on stderr, which Lambda keeps.
+//! Writes `tracing` events to stderr, which Lambda captures.
 
 use std::io;
 
@@ -11,18 +11,20 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::environment::Logging;
 
 pub fn start(logging: &Logging) {
-    // The environment names only words that are levels.
+    // The level was validated when the settings were read, so parsing cannot fail.
     let level = logging.level.parse().unwrap_or(LevelFilter::INFO);
-    // What others log of their inner life is of use only to those who ask for everything.
+    // Dependencies log only errors, unless the level is `trace`.
     let others = if level == LevelFilter::TRACE { level } else { level.min(LevelFilter::ERROR) };
-    // What it calls an error is a link that broke, which the replica tells and mends.
+    // lapin logs a broken connection as an error, but the replica already reports that and
+    // reconnects.
     let amqp = if level == LevelFilter::TRACE { level } else { LevelFilter::OFF };
     let targets = Targets::new()
         .with_default(others)
         .with_target("lapin", amqp)
-        // It logs each error that an event is answered with, without the request's id; the host does so with it.
+        // This layer logs each failed invocation without its request id. The host logs the same
+        // error with the id.
         .with_target("lambda_runtime::layers::api_response", amqp)
-        // At `trace` it writes the paths and headers of the calls of triggers.
+        // At `trace`, ureq would log the paths and headers of webhook calls, which may be secret.
         .with_target("ureq", LevelFilter::OFF)
         .with_target("bootstrap", level)
         .with_target("dayfly_engine", level);
@@ -30,7 +32,7 @@ pub fn start(logging: &Logging) {
     if logging.json {
         registry.with(fmt::layer().json().flatten_event(true).with_writer(io::stderr)).init();
     } else {
-        // Lambda shows logs to people who have no terminal.
+        // Lambda's logs are not read in a terminal, so disable ANSI colours.
         registry.with(fmt::layer().with_target(false).with_ansi(false).with_writer(io::stderr)).init();
     }
 }

@@ -1,8 +1,10 @@
-//! The program `bootstrap`: a replica as an AWS Lambda function. Lambda starts it in an execution environment, hands it
-//! events, and freezes it whenever both it and its extension wait for the next.
+//! The `bootstrap` binary, which runs a replica as an AWS Lambda function. Lambda starts it in an
+//! execution environment, passes it events, and freezes it whenever both the runtime and its
+//! extension are waiting for the next event.
 //!
-//! Before the first event it only reads the environment and maps the compiled component: Lambda may copy what is there
-//! by then, so there is no identity, no randomness and no connection yet.
+//! Before the first event, it only reads the settings and maps the precompiled component. Lambda
+//! may snapshot and clone the process at that point, so it must not have an identity, random state
+//! or connections yet.
 
 mod answer;
 mod delivered;
@@ -31,15 +33,17 @@ use crate::life::Life;
 use crate::platform::RuntimeApi;
 
 const API_VARIABLE: &str = "AWS_LAMBDA_RUNTIME_API";
-/// What else Lambda says, and its runtime cannot do without.
+/// Other variables that Lambda sets and `lambda_runtime` requires.
 const LAMBDA_VARIABLES: [&str; 3] =
     ["AWS_LAMBDA_FUNCTION_NAME", "AWS_LAMBDA_FUNCTION_MEMORY_SIZE", "AWS_LAMBDA_FUNCTION_VERSION"];
-/// One that is present, one in place of one that was lost and may not be gone yet, and one that checks tokens.
+/// Component instances: the current replica, a failed replica that may not be dropped yet, and the
+/// instance that checks access tokens.
 const INSTANCES: u32 = 3;
-/// One calls the component while the other speaks to the broker and to Lambda.
+/// Tokio worker threads: one calls the component while the other does broker and Lambda I/O.
 const WORKERS: usize = 2;
 
-/// How long a farewell may take: a little less than what Lambda gives a function with an extension.
+/// Time limit for a graceful shutdown, just under the 500 ms that Lambda allows a function with an
+/// extension.
 const FAREWELL_MAX: Duration = Duration::from_millis(400);
 
 struct Unfit {
@@ -88,7 +92,7 @@ async fn run(address: &str, began: Instant) -> Result<(), String> {
             let host = Arc::clone(&host);
             tokio::spawn(async move { host.linger(&extension).await });
         }
-        // Some emulators have none.
+        // Some emulators do not implement the Extensions API.
         Err(error) => {
             warn!("cannot register the Lambda extension, so the replica is frozen before each response: {error}")
         }
@@ -104,9 +108,11 @@ async fn run(address: &str, began: Instant) -> Result<(), String> {
     runtime.run().await.map_err(|error| error.to_string())
 }
 
-/// Lambda tells a function with an extension half a second before it ends the environment.
+/// Shuts down gracefully on SIGTERM, which Lambda sends to a function with an extension 500 ms
+/// before it terminates the environment.
 async fn end_when_told(host: Arc<Host>) {
-    // Without the signal the others take the replica for dormant, as after a kill.
+    // Without a signal handler the replica cannot announce that it leaves, and peers treat it as
+    // dormant.
     let Ok(mut told) = signal(SignalKind::terminate()) else { return };
     told.recv().await;
     host.leave(tokio::time::Instant::now() + FAREWELL_MAX).await;
@@ -125,7 +131,8 @@ fn prepare() -> Result<Host, Unfit> {
     }
     let environment = Environment::read(variable).map_err(bad)?;
     let limits = Limits::for_store(INSTANCES, environment.config.store_bytes, environment.key_limits);
-    // The limit is for the worst case. This is enough for a full store with its views.
+    // The hard memory limit covers the worst case. Four times the store size is enough for a full
+    // store with its views.
     let memory_bytes = 4 * environment.config.store_bytes;
     let given_mib = variable("AWS_LAMBDA_FUNCTION_MEMORY_SIZE").and_then(|mib| mib.parse::<u64>().ok());
     if let Some(given_mib) = given_mib.filter(|mib| *mib < memory_bytes >> 20) {
@@ -136,7 +143,8 @@ fn prepare() -> Result<Host, Unfit> {
         );
     }
     let folder = component_folder(&environment).map_err(|reason| Unfit { kind: "Dayfly.Component", reason })?;
-    // SAFETY: the package was made by `Runtime::precompile` and is not written to: Lambda mounts it for reading.
+    // SAFETY: the artifact was produced by `Runtime::precompile` and cannot change, because Lambda
+    // mounts the package read-only.
     let runtime = unsafe { Runtime::map(&folder, limits) };
     let runtime = runtime.map_err(|error| Unfit { kind: "Dayfly.Component", reason: error.to_string() })?;
     let runtime = runtime.with_key_limits(environment.key_limits).with_keys(environment.keys.clone()).map_err(bad)?;

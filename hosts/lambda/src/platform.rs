@@ -1,5 +1,5 @@
-//! What Lambda's APIs have beyond events and answers: the internal extension, which keeps the function from being
-//! frozen after an answer, and errors before the first event.
+//! Client for the Lambda APIs that `lambda_runtime` does not cover: reporting initialisation
+//! errors, and running an internal extension that delays the freeze after a response.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use lambda_runtime_api_client::{PooledClient, build_request};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// The extension's name. An internal extension may choose it.
+/// The name under which the extension registers. Internal extensions may choose any name.
 const NAME: &str = "dayfly-linger";
 const IDENTIFIER: &str = "lambda-extension-identifier";
 
@@ -35,9 +35,10 @@ impl RuntimeApi {
         self.call(Method::POST, "/2018-06-01/runtime/init/error", &headers, Some(&body)).await.map(|_| ())
     }
 
-    /// Registers the internal extension. It has to be done before the first event is asked for.
+    /// Registers the internal extension. Must be called before the runtime polls for the first
+    /// event.
     pub async fn register(self) -> Result<Extension, String> {
-        // An internal extension may not ask to hear of the shutdown.
+        // Internal extensions may not subscribe to the `SHUTDOWN` event.
         let body = json!({ "events": ["INVOKE"] });
         let headers = [("lambda-extension-name", NAME)];
         let (identifier, _) = self.call(Method::POST, "/2020-01-01/extension/register", &headers, Some(&body)).await?;
@@ -71,7 +72,8 @@ impl RuntimeApi {
     }
 }
 
-/// The internal extension. The platform freezes the function only while it waits in [`Extension::next`].
+/// The registered internal extension. Lambda freezes the function only while it waits in
+/// [`Extension::next`].
 #[derive(Debug)]
 pub struct Extension {
     platform: RuntimeApi,
@@ -81,13 +83,14 @@ pub struct Extension {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Invoked {
-    /// Which; the same as the event's.
+    /// The request id of the invocation, which the runtime also receives with the event.
     pub request_id: String,
     pub deadline_ms: u64,
 }
 
 impl Extension {
-    /// Says that nothing is left to do, and waits for the next invocation: the function is frozen meanwhile.
+    /// Signals that the extension is done and waits for the next invocation. Lambda may freeze the
+    /// function in the meantime.
     pub async fn next(&self) -> Result<Invoked, String> {
         const PATH: &str = "/2020-01-01/extension/event/next";
         let headers = [(IDENTIFIER, self.identifier.as_str())];

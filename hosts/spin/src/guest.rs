@@ -1,9 +1,9 @@
-//! The part that runs in Spin alone: an HTTP handler around one replica.
+//! The code that runs inside Spin: an HTTP handler that wraps one replica.
 //!
-//! Spin hands many requests at a time to an instance, each as a task of its own, and drops the instance when none has come
-//! for a while. Tasks interleave where they wait and nowhere else, so what is shared is borrowed between two waits and
-//! never across one. No task can wake another: who waits for something that another brings about looks again each
-//! millisecond.
+//! Spin sends concurrent requests to an instance as separate tasks, and drops the instance after it
+//! has been idle for a while. Tasks interleave only at await points, so shared state must never be
+//! borrowed across an await. One task cannot wake another, so a task that waits for another polls
+//! every millisecond.
 
 mod answer;
 mod calling;
@@ -38,7 +38,7 @@ use self::bindings::dayfly::replica::{access, api};
 use self::host::{Busy, Host};
 
 mod bindings {
-    //! The replica's interfaces, as the component that stands beside this one exports them.
+    //! Bindings for the interfaces of the replica component, which Spin composes with this one.
     #![allow(missing_docs, reason = "documented in wit/")]
     spin_sdk::wit_bindgen::generate!({
         path: "../../wit",
@@ -65,7 +65,7 @@ mod bindings {
     });
 }
 
-/// The longest body that is read; the component refuses it as too long.
+/// Maximum number of body bytes that are buffered: one more than the component accepts.
 const BODY_BYTES_MAX: usize = (2 << 20) + 1;
 
 thread_local! {
@@ -89,7 +89,7 @@ async fn handle(request: Request) -> Result<Response, Error> {
     let mut body = Vec::new();
     while let Some(chunk) = futures_util::StreamExt::next(&mut chunks).await {
         match chunk {
-            // A body that is too long is passed on as far as it takes for the component to refuse it.
+            // Truncate an oversized body to just over the limit, so that the component rejects it.
             Ok(chunk) => body.extend_from_slice(&chunk[..chunk.len().min(BODY_BYTES_MAX - body.len())]),
             Err(error) => {
                 let text = format!("the request body was truncated: {error}");

@@ -1,6 +1,6 @@
 //! The Spin host: an HTTP component around the replica component.
 
-// One source for both: the macros of the SDK name it by its path from the root.
+// Alias either SDK version to `spin_sdk`, the crate name that the SDK's macros expand to.
 #[cfg(all(target_arch = "wasm32", feature = "sdk-6"))]
 extern crate spin_sdk_6 as spin_sdk;
 #[cfg(all(target_arch = "wasm32", feature = "sdk-7"))]

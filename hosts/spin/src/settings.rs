@@ -1,43 +1,45 @@
-//! The settings of the application, as Spin's variables give them (`spin.toml`).
+//! Reads the application's settings from Spin variables, which `spin.toml` declares.
 
 use dayfly_amqp::Secret;
 use dayfly_host::http::origin::{Strangers, host_of, is_loopback};
 use dayfly_host::settings::{Origin, ReplicaSettings, SPIN, Values, spin_variable, table};
 
-/// When a write is acknowledged. With `Both` and `Store`, no other response reveals a write before
-/// the key-value store has it either.
+/// The point at which a write is acknowledged. With `Both` and `Store`, reads do not reveal a write
+/// before it is in the key-value store either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Confirm {
-    /// When both have it: the key-value store and the broker.
+    /// Acknowledge once the write is in the key-value store and confirmed by the broker.
     Both,
-    /// When the key-value store has it. It outlives all replicas of Spin, and comes to the others when one is awake.
+    /// Acknowledge once the write is in the key-value store. It survives the loss of all Spin
+    /// instances, and reaches other replicas when an instance is awake.
     Store,
-    /// When the broker has confirmed it. It is stored soon after.
+    /// Acknowledge once the broker has confirmed the write. It is stored shortly afterwards.
     Broker,
-    /// When this replica has applied it. Lost if the instance dies within milliseconds.
+    /// Acknowledge once this replica has applied the write. It is lost if the instance dies within
+    /// the next few milliseconds.
     Local,
 }
 
 impl Confirm {
-    /// Whether the key-value store has to have it.
+    /// Returns whether a write must be in the key-value store before it is acknowledged.
     pub fn by_store(self) -> bool {
         matches!(self, Self::Both | Self::Store)
     }
 
-    /// Whether the broker has to have it.
+    /// Returns whether the broker must confirm a write before it is acknowledged.
     pub fn by_broker(self) -> bool {
         matches!(self, Self::Both | Self::Broker)
     }
 }
 
-/// All settings. Times are in milliseconds, sizes in bytes.
+/// The settings of the Spin host. Times are in milliseconds and sizes in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "those that are not explained are as in wit/lifecycle.wit")]
+#[allow(missing_docs, reason = "the other fields are documented in wit/lifecycle.wit")]
 pub struct Settings {
     pub shared: ReplicaSettings,
-    /// `amqp://USER:PASSWORD@HOST:PORT/VHOST`.
+    /// The broker URL, `amqp://USER:PASSWORD@HOST:PORT/VHOST`.
     pub broker: String,
-    /// Certificates (PEM) of authorities to trust for `amqps://`, besides the usual ones.
+    /// PEM certificates of CAs to trust for `amqps://`, in addition to the public roots.
     pub broker_ca: Option<String>,
     pub token_keys: Option<Secret>,
     pub cluster_keys: Option<Secret>,
@@ -45,40 +47,42 @@ pub struct Settings {
     pub zone: String,
     pub component_hash: String,
     pub confirm: Confirm,
-    /// How long a new instance waits to be filled by peers before its first answer.
+    /// How long a new instance waits for its bootstrap before it serves the first request.
     pub fill_ms: u64,
-    /// After so long without a request an instance gives up its link to the broker, since Spin is about to drop it.
+    /// Idle time after which an instance disconnects from the broker, since Spin is about to drop
+    /// it.
     pub idle_ms: u64,
-    /// Origins whose pages may ask.
+    /// Origins that may make cross-origin requests.
     pub allow_origin: Vec<String>,
-    /// Names by which the application may be asked; none: by all.
+    /// Accepted values of the `Host` header. An empty list accepts any value.
     pub allow_host: Vec<String>,
-    /// The hosts that triggers may call, which the component checks.
+    /// Comma-separated hosts that triggers may call. The component enforces the list.
     pub trigger_hosts: Option<String>,
-    /// With the two below: what triggers sign their invocations of AWS Lambda with.
+    /// Key id of the AWS credentials with which triggers sign their Lambda invocations.
     pub aws_access_key_id: Option<String>,
     pub aws_secret_access_key: Option<Secret>,
     pub aws_session_token: Option<Secret>,
 }
 
-/// Set by the packaging, not by users.
+/// Name of the variable with the component's hash, which is set during packaging.
 const COMPONENT_HASH: &str = "component_hash";
 
-/// The names of all variables that [`Settings::read`] may look up.
+/// Returns the names of all variables that [`Settings::read`] may look up.
 pub fn variables() -> impl Iterator<Item = String> {
     table::used_by(SPIN).flat_map(|setting| setting.names).copied().chain([COMPONENT_HASH]).map(spin_variable)
 }
 
 impl Settings {
-    /// Reads them; `variable` gives the value of a variable, if it is set. An empty value is none.
+    /// Reads the settings, looking up each variable with `variable`. An empty value counts as
+    /// unset.
     ///
     /// # Errors
-    /// Names the variable and what it must be.
+    /// Fails if a variable is missing or invalid. The message names it and its allowed values.
     pub fn read(variable: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
         let values = Values::read(SPIN, |name| {
             let name = spin_variable(name);
             let mut value = variable(&name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())?;
-            // Released applications accept the URL scheme in any case.
+            // Earlier releases treated the URL scheme as case-insensitive, so keep accepting that.
             if let Some(end) = value.find("://").filter(|_| name == table::BROKER.key) {
                 value[..end].make_ascii_lowercase();
             }
@@ -114,16 +118,19 @@ impl Settings {
         })
     }
 
-    /// Who may ask for what this host names; none: everybody. An application that is asked as `localhost` is somebody's own, and a
-    /// page on the web has no business there. What is deployed stands behind whatever its operator put there, unless a setting
-    /// says who may ask.
+    /// Returns the origin policy for a request to the given host, or `None` if all origins are
+    /// allowed.
+    ///
+    /// An application on `localhost` is private and must be protected from arbitrary web pages. A
+    /// deployed application relies on its operator's access control, unless `allow_origin` or
+    /// `allow_host` is set.
     pub fn strangers(&self, asked: Option<&str>) -> Option<Strangers> {
         let (origins, hosts) = (self.allow_origin.clone(), self.allow_host.clone());
         let only_by_own_names = !hosts.is_empty();
         if origins.is_empty() && !only_by_own_names && !asked.is_some_and(is_loopback) {
             return None;
         }
-        // Without a list of names, the one that it is asked by is its own.
+        // Without `allow_host`, treat the request's own host as the application's name.
         let asked = asked.filter(|_| !only_by_own_names).map(|asked| host_of(asked).to_owned());
         Some(Strangers { origins, hosts: hosts.into_iter().chain(asked).collect(), only_by_own_names })
     }
@@ -139,7 +146,7 @@ mod tests {
 
     #[test]
     fn only_the_broker_has_to_be_given() {
-        let settings = read(&[("broker", "amqp://h")]).expect("the usual settings");
+        let settings = read(&[("broker", "amqp://h")]).expect("default settings");
         assert_eq!((settings.shared.cluster.as_str(), settings.confirm), ("local", Confirm::Both));
         assert_eq!(
             (settings.shared.frame_bytes, settings.shared.retention_ms, settings.shared.log_bytes),

@@ -1,9 +1,9 @@
-//! The manifest's defaults are those of the guest: who leaves a variable away gets what its comment says.
+//! Checks that the `spin.toml` template declares the same variables and defaults as the guest.
 
 use dayfly_host::settings::render;
 use dayfly_spin::settings::Settings;
 
-/// What is packaged, with placeholders in places that do not matter here.
+/// Renders the manifest template. Placeholders that these tests do not need are left in.
 fn manifest() -> toml::Table {
     let text = include_str!("../templates/spin.toml").replace("@VARIABLES@", &render::spin_variables());
     text.replace("@BINDINGS@", &render::spin_bindings()).parse().expect("the manifest is TOML")
@@ -14,7 +14,7 @@ fn each_default_of_the_manifest_is_the_usual_value() {
     let manifest = manifest();
     let variables = manifest["variables"].as_table().expect("a table");
     let broker = |name: &str| (name == "broker").then(|| "amqp://broker".to_owned());
-    let usual = Settings::read(broker).expect("only the broker has to be given");
+    let usual = Settings::read(broker).expect("only the broker is required");
     for name in variables.keys() {
         let default = |asked: &str| {
             let default = variables.get(asked).and_then(|variable| variable.get("default"));
@@ -28,7 +28,7 @@ fn each_default_of_the_manifest_is_the_usual_value() {
 fn every_variable_of_the_guest_is_in_the_manifest() {
     let manifest = manifest();
     let passed_on = manifest["component"]["dayfly"]["variables"].as_table().expect("a table");
-    // Asked one after the other, until the last is answered.
+    // Record the name of every variable that `SpinSettings::read` looks up.
     let asked = std::cell::RefCell::new(Vec::new());
     let answer = |name: &str| {
         asked.borrow_mut().push(name.to_owned());
@@ -41,6 +41,6 @@ fn every_variable_of_the_guest_is_in_the_manifest() {
         assert!(passed_on.contains_key(name), "{name}");
     }
     for name in passed_on.keys() {
-        assert!(asked.contains(name), "the guest does not ask for {name}");
+        assert!(asked.contains(name), "the guest does not read {name}");
     }
 }

@@ -1,5 +1,6 @@
-//! The session on a real RabbitMQ, over a plain socket: each route, outcome and refusal. `cargo xtask test --all` runs one
-//! and tells where it is; without it these tests fail, and say so.
+//! Tests the guest's AMQP session against a real RabbitMQ over plain TCP, covering every route,
+//! publish outcome and connection error. `cargo xtask test --all` starts the broker and sets
+//! `DAYFLY_TEST_BROKER`.
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
@@ -10,36 +11,38 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use dayfly_amqp::session::{Address, Delivery, Frame, Opening, Session, SessionEvent, Verdict};
 use dayfly_amqp::{Birth, Bounds, Names, QueueType, Route, Source};
 
-/// Long enough for anything that is awaited, on a machine that does other things too.
+/// Timeout for any expected event, generous enough for a loaded machine.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// How long one waits to see that nothing comes.
+/// How long to wait when checking that no event arrives.
 const A_WHILE: Duration = Duration::from_millis(400);
-/// How long a read waits at most, so that what is due is done meanwhile.
+/// Socket read timeout, short so that the session's timers are serviced between reads.
 const GLANCE: Duration = Duration::from_millis(10);
 
 fn url() -> String {
     std::env::var("DAYFLY_TEST_BROKER").unwrap_or_else(|_| {
         panic!(
-            "DAYFLY_TEST_BROKER is not set: these tests need a RabbitMQ of their own, which `cargo xtask test --all` brings"
+            "DAYFLY_TEST_BROKER is not set: these tests need a private RabbitMQ, which `cargo xtask test --all` starts"
         )
     })
 }
 
-/// A number that nobody else has: of this process by its count, of others by the time of its start.
+/// Returns a number that is unique across tests and processes, built from a counter, the time and
+/// the process id.
 fn unique() -> u64 {
     static COUNT: AtomicU64 = AtomicU64::new(0);
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is right");
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is after 1970");
     (u64::from(since.subsec_nanos()) << 20 | COUNT.fetch_add(1, Ordering::Relaxed))
         ^ u64::from(std::process::id()) << 50
 }
 
-/// A cluster of its own for each test. What it leaves on the broker vanishes with the broker.
+/// Returns session options with a unique cluster name, which isolates the test. Its queues are not
+/// cleaned up, since the broker is temporary.
 fn opening(test: &str) -> Opening {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is right");
-    let ms = u64::try_from(since.as_millis()).expect("it is short");
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is after 1970");
+    let ms = u64::try_from(since.as_millis()).expect("milliseconds fit in u64");
     Opening {
-        address: Address::read(&url()).expect("it is a URL"),
-        names: Names::new(&format!("spin-{test}-{:016x}", unique())).expect("it is a name"),
+        address: Address::read(&url()).expect("valid broker URL"),
+        names: Names::new(&format!("spin-{test}-{:016x}", unique())).expect("valid cluster name"),
         bounds: Bounds::default(),
         name: "a".to_owned(),
         inbox_expires_ms: 60_000,
@@ -53,7 +56,7 @@ fn called(opening: &Opening, name: &str) -> Opening {
     Opening { name: name.to_owned(), ..opening.clone() }
 }
 
-/// A session, its socket, and what has happened and nobody asked for yet.
+/// A session with its socket and the events that the test has not consumed yet.
 struct Peer {
     session: Session,
     socket: TcpStream,
@@ -63,23 +66,26 @@ struct Peer {
 }
 
 impl Peer {
-    /// Acknowledges a delivery, as it happens when nothing else is written for a while.
+    /// Acknowledges a delivery, and advances the session's timer so that the delayed ack is sent
+    /// now.
     fn acknowledge(&mut self, tag: u64) {
         self.session.acknowledge(&[tag]);
-        let due_ms = self.session.next_tick_ms().expect("it waits for something to go with, but not for ever");
+        let due_ms = self.session.next_tick_ms().expect("a delayed ack sets a timer");
         self.session.tick(due_ms);
         self.write();
     }
 
     fn new(opening: Opening) -> Self {
-        let socket = TcpStream::connect((opening.address.host.as_str(), opening.address.port)).expect("it listens");
-        socket.set_read_timeout(Some(GLANCE)).expect("it is not zero");
-        socket.set_nodelay(true).expect("it is a socket");
+        let socket =
+            TcpStream::connect((opening.address.host.as_str(), opening.address.port)).expect("connect to the broker");
+        socket.set_read_timeout(Some(GLANCE)).expect("set the read timeout");
+        socket.set_nodelay(true).expect("set TCP_NODELAY");
         let session = Session::new(opening, 0);
         Self { session, socket, began: Instant::now(), events: VecDeque::new(), next_id: 1 }
     }
 
-    /// One that is ready, with its backlog and how many served `anyone` before.
+    /// Opens a session and waits until it is ready. Also returns the inbox backlog and the number
+    /// of consumers on `anyone`.
     fn ready(opening: Opening) -> (Self, u32, u32) {
         let mut peer = Self::new(opening);
         match peer.next() {
@@ -93,16 +99,16 @@ impl Peer {
     }
 
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.began.elapsed().as_millis()).expect("it is short")
+        u64::try_from(self.began.elapsed().as_millis()).expect("milliseconds fit in u64")
     }
 
     fn write(&mut self) {
         let bytes = self.session.outgoing();
-        // Who was refused may find the socket closed.
+        // Ignore write errors: the broker may close the socket after rejecting the connection.
         let _ = self.socket.write_all(&bytes);
     }
 
-    /// Reads and writes once, and gathers events.
+    /// Does one round of socket I/O and collects the session's events.
     fn turn(&mut self) {
         self.write();
         let mut piece = [0; 9_999];
@@ -128,10 +134,10 @@ impl Peer {
     }
 
     fn next(&mut self) -> SessionEvent {
-        self.next_within(PATIENCE).expect("something happens")
+        self.next_within(PATIENCE).expect("an event before the timeout")
     }
 
-    /// The next event of a kind; the others are kept.
+    /// Waits for the next event that `pick` accepts, and leaves other events queued.
     fn find<T>(&mut self, what: &str, pick: impl Fn(&SessionEvent) -> Option<T>) -> T {
         let until = Instant::now() + PATIENCE;
         let mut others = VecDeque::new();
@@ -146,7 +152,7 @@ impl Peer {
                 None => others.push_back(event),
             }
         }
-        panic!("there is no {what}: {others:?}");
+        panic!("timed out waiting for {what}: {others:?}");
     }
 
     fn delivered(&mut self) -> Delivery {
@@ -206,7 +212,7 @@ impl Peer {
 fn everyone_hears_what_is_for_everyone() {
     let opening = opening("everyone");
     let (mut a, mut b) = (Peer::of(&opening), Peer::of(&called(&opening, "b")));
-    // More than the broker takes in a frame, and nothing at all.
+    // Send one body that spans several AMQP frames, and one empty body.
     let large: Vec<u8> = (0..600_000_u32).map(|number| number.to_le_bytes()[1]).collect();
     let frames = vec![(Route::Everyone, large.clone()), (Route::Everyone, Vec::new())];
     assert_eq!(a.publish_all(frames), [Verdict::Confirmed; 2]);
@@ -228,7 +234,8 @@ fn one_is_one_inbox_and_tells_when_it_is_gone() {
     let verdicts = a.publish_all(frames.to_vec());
     assert_eq!(verdicts, [Verdict::Confirmed, Verdict::Unroutable, Verdict::Confirmed, Verdict::Unroutable]);
     assert_eq!(b.bodies(2), [b"1", b"3"]);
-    // Without a log there is no place for what is for it, in its turn.
+    // Without a broker log, a frame for the log is unroutable, and its outcome is still reported in
+    // order.
     let verdicts = a.publish_all(vec![(Route::Log, vec![1]), (Route::One("b"), vec![2])]);
     assert_eq!(verdicts, [Verdict::Unroutable, Verdict::Confirmed]);
     b.bodies(1);
@@ -253,12 +260,13 @@ fn anyone_is_some_one_who_serves() {
     let (mut b, _, servers) = Peer::ready(called(&opening, "b"));
     assert_eq!(servers, 1);
 
-    // Who ends gives back what was not passed on.
+    // When `a` stops serving `anyone`, it must requeue a message that it has received but not yet
+    // passed on.
     assert_eq!(b.publish(Route::Anyone, b"1"), Verdict::Confirmed);
     let until = Instant::now() + PATIENCE;
     let mut piece = [0; 4_096];
     let length = loop {
-        assert!(Instant::now() < until, "it is delivered");
+        assert!(Instant::now() < until, "timed out waiting for the delivery");
         if let Ok(length) = a.socket.read(&mut piece) {
             break length;
         }
@@ -271,7 +279,7 @@ fn anyone_is_some_one_who_serves() {
     assert_eq!(delivery.body, b"1");
     b.session.acknowledge(&[delivery.tag]);
     a.nothing_comes();
-    // And may begin again.
+    // `a` can resume serving `anyone` after it has stopped.
     a.serve();
     b.session.serve_anyone(false);
     b.turn();
@@ -279,7 +287,7 @@ fn anyone_is_some_one_who_serves() {
     let mut both = [&mut a, &mut b];
     let until = Instant::now() + PATIENCE;
     let taken = loop {
-        assert!(Instant::now() < until, "it is delivered");
+        assert!(Instant::now() < until, "timed out waiting for the delivery");
         let found = both.iter_mut().find_map(|peer| peer.next_within(GLANCE));
         if let Some(SessionEvent::Delivered(delivery)) = found {
             break delivery;
@@ -309,7 +317,7 @@ fn one_combines_at_a_time_and_another_goes_on() {
     let second = a.delivered();
     assert_eq!(second.body, [2]);
     b.nothing_comes();
-    // What it has not acknowledged goes to the next when it is killed.
+    // When the combiner dies, its unacknowledged messages go to the next consumer.
     a.acknowledge(first.tag);
     a.nothing_comes();
     drop(a);
@@ -331,14 +339,16 @@ fn a_dropped_socket_loses_nothing() {
     a.nothing_comes();
     drop(a);
     assert_eq!(b.publish(Route::One("a"), &[4]), Verdict::Confirmed);
-    // The broker sees the end of a socket in its own time, so the backlog is at least what was never delivered.
+    // The broker may not have noticed the closed socket yet, so only the undelivered message is
+    // certain to be in the backlog.
     let later = Birth { ms: opening.birth.ms + 1, ..opening.birth };
     let (mut a, backlog, _) = Peer::ready(Opening { birth: later, ..opening });
     assert!((1..=3).contains(&backlog), "{backlog}");
     let mut deliveries: Vec<(u8, bool)> =
         (0..3).map(|_| a.delivered()).map(|it| (it.body[0], it.redelivered)).collect();
     deliveries.sort_unstable();
-    // And so the last may have been sent down the dead socket once before.
+    // The last message may have been sent to the dead socket first, so it can be marked as
+    // redelivered.
     let last_redelivered = deliveries[2].1;
     assert_eq!(deliveries, [(2, true), (3, true), (4, last_redelivered)]);
     a.nothing_comes();
@@ -353,7 +363,7 @@ fn the_later_of_two_takes_the_inbox() {
     let mut late = Peer::new(Opening { birth: later, ..opening.clone() });
     let until = Instant::now() + PATIENCE;
     while late.events.is_empty() {
-        assert!(Instant::now() < until, "it is ready");
+        assert!(Instant::now() < until, "timed out waiting for the session to open");
         late.turn();
         if !early.session.is_over() {
             early.turn();
@@ -364,7 +374,8 @@ fn the_later_of_two_takes_the_inbox() {
     assert_eq!(late.publish(Route::One("a"), b"mine"), Verdict::Confirmed);
     assert_eq!(late.bodies(1), [b"mine"]);
 
-    // One that is frozen is not waited for without an end, and hears of it when it reads on.
+    // A takeover does not wait forever for a frozen session, which learns of it when it resumes
+    // reading.
     let latest = Birth { ms: opening.birth.ms + 2, ..opening.birth };
     let mut latest = Peer::of(&Opening { birth: latest, ..opening });
     assert_eq!(late.next(), SessionEvent::TakenOver);
@@ -401,8 +412,8 @@ fn the_log_is_read_from_its_beginning_to_its_end() {
     let mut expected: Vec<Vec<u8>> = (0..count).map(|number| number.to_be_bytes().to_vec()).collect();
     expected.push(b"into the log alone".to_vec());
     let mut b = Peer::of(&called(&opening, "b"));
-    assert!(read(&mut b) == expected, "all is read, in order");
-    assert!(read(&mut b) == expected, "and once more");
+    assert!(read(&mut b) == expected, "the whole log is read in order");
+    assert!(read(&mut b) == expected, "the log can be read again");
     assert_eq!(b.publish(Route::One("b"), b"goes on"), Verdict::Confirmed);
     assert_eq!(b.bodies(1), [b"goes on"]);
 }
@@ -413,13 +424,14 @@ fn a_session_that_gives_signs_of_life_is_kept_and_a_silent_one_is_not() {
     let mut opening = opening("alive");
     opening.heartbeat_s = 1;
     let (mut a, mut silent) = (Peer::of(&opening), Peer::of(&called(&opening, "silent")));
-    // It reads, and says nothing: the broker gives it up after two intervals and something.
+    // `silent` reads but sends no heartbeats, so the broker disconnects it after a little over two
+    // intervals.
     let until = Instant::now() + PATIENCE;
     let mut piece = [0; 4_096];
     loop {
-        assert!(Instant::now() < until, "the broker ends what is silent");
+        assert!(Instant::now() < until, "the broker did not close the silent session");
         if a.next_within(GLANCE).is_some() || a.session.is_over() {
-            panic!("it is kept");
+            panic!("the session that sends heartbeats was interrupted");
         }
         match silent.socket.read(&mut piece) {
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}
@@ -430,7 +442,7 @@ fn a_session_that_gives_signs_of_life_is_kept_and_a_silent_one_is_not() {
     assert_eq!(a.publish(Route::One("a"), b"alive"), Verdict::Confirmed);
 }
 
-/// What it is refused with.
+/// Opens a session that the broker must reject, and returns the reason.
 fn refused(opening: Opening) -> String {
     let mut peer = Peer::new(opening);
     match peer.next() {
@@ -477,7 +489,7 @@ fn queues_that_exist_with_other_settings() {
 fn a_queue_that_is_deleted_breaks_the_session() {
     let opening = opening("deleted");
     let mut a = Peer::of(&opening);
-    // The other declares the same inbox, and takes it with it.
+    // A second session declares the same inbox and then deletes it.
     let mut b = Peer::of(&Opening { birth: Birth { ms: 0, ..opening.birth }, ..opening.clone() });
     b.session.delete_inbox();
     b.close();
@@ -496,12 +508,12 @@ fn quorum_queues_redeliver_without_limit() {
     let mut peer = Peer::of(&opening);
     let frames = vec![(Route::Everyone, b"inbox".to_vec()), (Route::Combiner, b"combiner".to_vec())];
     assert_eq!(peer.publish_all(frames), [Verdict::Confirmed; 2]);
-    // More than the default limit of RabbitMQ 4, which is 20.
+    // Redeliver more often than RabbitMQ 4's default delivery limit of 20.
     for _ in 0..25 {
         let mut bodies = [peer.delivered().body, peer.delivered().body];
         bodies.sort();
         assert_eq!(bodies, [&b"combiner"[..], b"inbox"]);
-        // Closing the socket requeues both.
+        // Closing the socket requeues both messages.
         drop(peer);
         peer = Peer::of(&opening);
     }

@@ -1,4 +1,5 @@
-//! The Debian package: the program, completions and man pages. dpkg's own tools work out its dependencies.
+//! Builds the Debian package with the binary, shell completions and man pages. `dpkg-shlibdeps`
+//! computes its dependencies.
 
 use std::fs;
 use std::process::Command;
@@ -8,7 +9,7 @@ use anyhow::{Context, Result};
 use super::{Staging, VERSION, write};
 use crate::command;
 
-/// Where each shell looks, below `/usr/share`.
+/// Path of each shell's completion file, relative to `/usr/share`.
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "bash-completion/completions/dayfly"),
     ("zsh", "zsh/vendor-completions/_dayfly"),
@@ -41,16 +42,16 @@ pub(super) fn make(staging: &Staging<'_>) -> Result<()> {
 
     let sums = ["usr", "-type", "f", "-exec", "md5sum", "{}", "+"];
     write(&root.join("DEBIAN/md5sums"), command::capture(tool("find").current_dir(&root).args(sums))?)?;
-    // Cargo adds its own folders to the search path of libraries.
+    // Remove `LD_LIBRARY_PATH`, to which cargo adds its own directories.
     command::run(tool("dpkg-shlibdeps").env_remove("LD_LIBRARY_PATH").arg(root.join("usr/bin/dayfly")))?;
     command::run(&mut tool("dpkg-gencontrol"))?;
-    // Whatever the builder's umask is.
+    // Normalise permissions, so that they do not depend on the builder's umask.
     command::run(tool("chmod").args(["-R", "u=rwX,go=rX,g-s"]).arg(&root))?;
     let build = ["--root-owner-group", "-Zxz", "-z2", "--build"];
     command::capture(tool("dpkg-deb").args(build).args([&root, &staging.output])).map(drop)
 }
 
-/// dpkg takes the version from it.
+/// Generates the Debian changelog, from which dpkg reads the package version.
 fn changelog(control: &str) -> Result<String> {
     let maintainer = control.lines().find_map(|line| line.strip_prefix("Maintainer: "));
     let maintainer = maintainer.context("packaging/debian/control names no maintainer")?;

@@ -1,4 +1,5 @@
-//! The container image: the last stage of packaging/Dockerfile, which buildah builds without an engine or a registry.
+//! Builds the container image from the last stage of packaging/Dockerfile. It uses buildah, which
+//! needs no daemon or registry.
 
 use std::fs;
 use std::process::Command;
@@ -18,7 +19,7 @@ pub(super) fn make(staging: &Staging<'_>) -> Result<()> {
 
     let buildah = |arguments: &[&str]| {
         let mut buildah = Command::new("buildah");
-        // A store of its own, of the kind that needs no mounts.
+        // Use a private image store with the vfs driver, which needs no mounts.
         buildah.current_dir(&staging.output).args(["--storage-driver", "vfs"]);
         buildah.arg("--root").arg(staging.scratch.join("store")).arg("--runroot").arg(staging.scratch.join("run"));
         command::capture(buildah.args(arguments)).map(drop)
@@ -27,8 +28,9 @@ pub(super) fn make(staging: &Staging<'_>) -> Result<()> {
     let stage = format!("--build-context=build={context}");
     buildah(&["build", "--quiet", "--pull-never", &stage, "--tag", &name, &context])?;
     buildah(&["push", "--quiet", &name, &format!("oci:dayfly-{VERSION}-oci:{VERSION}")])?;
-    // Not every Docker loads an OCI layout.
+    // Also export a Docker archive, since not every Docker version can load an OCI layout.
     buildah(&["push", "--quiet", &name, &format!("docker-archive:dayfly-{VERSION}-docker.tar:{name}")])?;
-    // Without root, some files of the store belong to subordinate users, and only buildah can remove them.
+    // In a rootless build, some files in the image store belong to subordinate user ids, and only
+    // buildah can remove them.
     buildah(&["rmi", &name])
 }

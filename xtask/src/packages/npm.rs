@@ -1,4 +1,5 @@
-//! Two npm tarballs: the JavaScript client, and `dayfly-cli`, whose bin is the program itself.
+//! Builds two npm tarballs: the JavaScript client, and `dayfly-cli`, which contains the `dayfly`
+//! binary.
 
 use std::env::consts::ARCH;
 use std::process::Command;
@@ -13,7 +14,7 @@ pub(super) fn make(staging: &Staging<'_>) -> Result<()> {
     let cpu = match ARCH {
         "x86_64" => "x64",
         "aarch64" => "arm64",
-        other => bail!("npm's name for the processor {other} is not known"),
+        other => bail!("no npm CPU name is known for the architecture {other}"),
     };
     let manifest = json!({
         "name": "dayfly-cli",
@@ -33,7 +34,7 @@ pub(super) fn make(staging: &Staging<'_>) -> Result<()> {
     for folder in [staging.workspace.root.join("clients/js"), cli] {
         let mut pack = Command::new("npm");
         pack.current_dir(folder).args(["pack", "--loglevel", "warn", "--pack-destination"]).arg(&staging.output);
-        // Else the user's cache would keep every build.
+        // Use a temporary cache, or the user's npm cache would keep a copy of every build.
         command::capture(pack.arg("--cache").arg(staging.scratch.join("npm-cache")).arg("--no-update-notifier"))?;
     }
     let client = staging.output.join(format!("dayfly-{VERSION}.tgz"));

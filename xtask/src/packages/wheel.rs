@@ -1,4 +1,5 @@
-//! Two wheels: the Python client alone, and the client with the program as a script, which pip puts on the PATH.
+//! Builds two wheels: the pure Python client, and a platform wheel that also installs the `dayfly`
+//! binary on the `PATH`.
 
 use std::env::consts::ARCH;
 use std::fs;
@@ -24,7 +25,8 @@ pub(super) fn make(staging: &Staging<'_>) -> Result<()> {
     command::capture(tools.command("wheel")?.args(["unpack", "--dest"]).args([&staging.scratch, &pure]))?;
     let root = staging.scratch.join(&name);
     staging.copy_program(&root.join(format!("{name}.data/scripts")))?;
-    let (major, minor) = newest_glibc(&fs::read(&staging.program)?).context("the program does not use glibc")?;
+    let (major, minor) =
+        newest_glibc(&fs::read(&staging.program)?).context("the binary is not linked against glibc")?;
     let tag = format!("py3-none-manylinux_{major}_{minor}_{ARCH}");
     let description = format!("Wheel-Version: 1.0\nGenerator: dayfly-xtask\nRoot-Is-Purelib: false\nTag: {tag}\n");
     write(&root.join(format!("{name}.dist-info/WHEEL")), description)?;

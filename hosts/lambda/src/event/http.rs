@@ -1,9 +1,9 @@
-//! Requests of HTTP, in the two forms in which Lambda gets them: payload 2.0 (function URLs, HTTP APIs) and payload 1.0
-//! (REST APIs, and HTTP APIs that ask for it).
+//! Parses HTTP request events in payload format 2.0 (function URLs, HTTP APIs) and 1.0 (REST APIs,
+//! and HTTP APIs configured for it).
 //!
-//! Function URLs and REST APIs give the path as it was sent; HTTP APIs give it decoded, so a slash within a key cannot
-//! be told from one between parts of the path, and cut off at a question mark within a key. What can stand in no path is
-//! encoded here, whoever decoded it.
+//! Function URLs and REST APIs pass the path as the client sent it. HTTP APIs percent-decode it
+//! first, so a slash in a key is indistinguishable from a path separator, and a question mark in a
+//! key truncates the path. This module percent-encodes all characters that are invalid in a path.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +17,11 @@ use serde_json::Value;
 const ROOT: &str = "/v1/";
 const FUNCTION_URL: &str = ".lambda-url.";
 
-/// Both forms: each has a part of the fields.
+/// The union of the fields of payload formats 1.0 and 2.0.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Payload {
-    /// Of HTTP APIs and function URLs; events of REST APIs have none.
+    /// Payload format version. Set by HTTP APIs and function URLs, but not by REST APIs.
     version: Option<String>,
     raw_path: Option<String>,
     raw_query_string: Option<String>,
@@ -60,7 +60,7 @@ pub(super) fn read(event: Value) -> Result<Request, String> {
     let (method, path, query) = match context.http {
         Some(http) => {
             let path = payload.raw_path.ok_or_else(|| missing("rawPath"))?;
-            // The one field of the query that keeps what was sent.
+            // Only `rawQueryString` preserves the query exactly as the client sent it.
             (http.method, path, payload.raw_query_string.unwrap_or_default())
         }
         None => {
@@ -89,20 +89,21 @@ fn single(values: Option<BTreeMap<String, String>>) -> BTreeMap<String, Vec<Stri
     values.unwrap_or_default().into_iter().map(|(name, value)| (name, vec![value])).collect()
 }
 
-/// The path without what the gateway put before the API's own: the stage, or the base path of a domain.
+/// Strips the prefix that API Gateway adds to the path: the stage name, or the base path of a
+/// custom domain.
 fn below_root<'a>(path: &'a str, stage: Option<&str>) -> &'a str {
     let below_stage = || path.strip_prefix('/')?.strip_prefix(stage?).filter(|rest| rest.starts_with(ROOT));
     if let Some(rest) = below_stage() {
         return rest;
     }
     match path.find(ROOT) {
-        // A key may hold what looks like the root: only what comes before the first is not ours.
+        // A key may itself contain `/v1/`, so strip only up to the first occurrence.
         Some(at) => &path[at..],
         None => path,
     }
 }
 
-/// All but the unreserved characters (RFC 3986).
+/// All characters except the unreserved ones of RFC 3986.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const NOT_IN_PATHS: &AsciiSet = &RESERVED
     .remove(b'/')
@@ -120,8 +121,9 @@ const NOT_IN_PATHS: &AsciiSet = &RESERVED
     .remove(b':')
     .remove(b'@');
 
-/// Encodes what cannot stand in a path. A `%` is a part of the name where the path `is_decoded`; else it begins what is
-/// encoded already, or is the client's mistake, which the API tells.
+/// Percent-encodes characters that are invalid in a path. If the path `is_decoded`, `%` is a
+/// literal and is encoded too. Otherwise `%` is left alone: it starts an escape sequence, or is a
+/// client error that the API will report.
 fn encoded(path: &str, is_decoded: bool) -> String {
     const BUT_PERCENT: &AsciiSet = &NOT_IN_PATHS.remove(b'%');
     utf8_percent_encode(path, if is_decoded { NOT_IN_PATHS } else { BUT_PERCENT }).to_string()
@@ -144,7 +146,7 @@ mod tests {
         request.headers.iter().filter(|(other, _)| other == name).map(|(_, value)| value.as_str()).collect()
     }
 
-    /// As a function URL sends it.
+    /// Parses an event in the format that a function URL sends.
     #[test]
     fn payload_2_gives_path_and_query_as_they_were_sent() {
         let request = read(json!({
@@ -171,7 +173,7 @@ mod tests {
             "body": "eyJhZGQiOlsieCJdfQ==",
             "isBase64Encoded": true
         }));
-        let request = request.expect("it is one");
+        let request = request.expect("valid HTTP event");
         assert_eq!((request.method.as_str(), request.path.as_str()), ("POST", "/v1/data/orset/a%2Fb%20c%zz"));
         assert_eq!(request.query, "prefix=%C3%A9&prefix=a+b");
         assert_eq!(request.body, br#"{"add":["x"]}"#);
@@ -182,10 +184,10 @@ mod tests {
         let context =
             json!({"stage": stage, "domainName": "id.execute-api.eu-north-1.amazonaws.com", "http": {"method": "GET"}});
         let event = json!({"version": "2.0", "rawPath": path, "requestContext": context});
-        read(event).expect("it is one").path
+        read(event).expect("valid HTTP event").path
     }
 
-    /// As an HTTP API sends it.
+    /// HTTP APIs prepend the stage or base path and decode the path. Parsing must undo both.
     #[test]
     fn what_the_gateway_puts_before_the_path_is_taken_off_and_what_it_decoded_is_encoded() {
         assert_eq!(payload_2("/prod/v1/keys", "prod"), "/v1/keys");
@@ -197,7 +199,7 @@ mod tests {
         assert_eq!(payload_2("/v1/data/gset/a b?ü#%x%41", "$default"), "/v1/data/gset/a%20b%3F%C3%BC%23%25x%2541");
     }
 
-    /// As a REST API with proxy integration sends it.
+    /// Parses an event in the format that a REST API with proxy integration sends.
     #[test]
     fn payload_1_gives_parameters_that_are_encoded_anew() {
         let request = read(json!({
@@ -223,7 +225,7 @@ mod tests {
             "body": null,
             "isBase64Encoded": false
         }));
-        let request = request.expect("it is one");
+        let request = request.expect("valid HTTP event");
         assert_eq!((request.method.as_str(), request.path.as_str()), ("GET", "/v1/keys"));
         assert_eq!(request.query, "limit=10&prefix=x%20y&prefix=a%26b%3D%C3%A9");
         assert_eq!(header(&request, "Accept"), ["a", "b"]);
@@ -234,13 +236,13 @@ mod tests {
     fn payload_1_does_without_what_may_be_absent() {
         let event = json!({"httpMethod": "GET", "path": "/v1/status", "queryStringParameters": {"a": "1"},
             "headers": {"h": "v"}, "multiValueHeaders": null});
-        let request = read(event).expect("it is one");
+        let request = read(event).expect("valid HTTP event");
         assert_eq!((request.query.as_str(), header(&request, "h")), ("a=1", vec!["v"]));
     }
 
     #[test]
     fn a_broken_request_says_what_is_wrong() {
-        let reason = |event| read(event).expect_err("it is broken");
+        let reason = |event| read(event).expect_err("malformed event");
         assert!(reason(json!({"requestContext": {"http": {"method": "GET"}}})).contains("rawPath"));
         assert!(reason(json!({"httpMethod": "GET"})).contains("`path`"));
         assert!(reason(json!({"httpMethod": 1, "path": "/"})).contains("invalid type"));

@@ -1,4 +1,5 @@
-//! Events of RabbitMQ's event source: messages by queue, their bodies in base64.
+//! Parses events from Lambda's RabbitMQ event source, which groups base64-encoded messages by
+//! queue.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +21,8 @@ struct Message {
     data: String,
 }
 
-/// Reads the bodies. A message that is not in base64 is counted and left out: the event source would send it again and
-/// again.
+/// Decodes the message bodies. A message with invalid base64 is counted and skipped, because
+/// failing the event would make the event source redeliver it forever.
 pub(super) fn read(event: Value) -> Result<Messages, String> {
     let queues: Queues = serde_json::from_value(event).map_err(|error| format!("malformed queue event: {error}"))?;
     let mut messages = Messages { bodies: Vec::new(), broken: 0 };

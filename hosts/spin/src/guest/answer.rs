@@ -1,4 +1,4 @@
-//! Answers that the replica did not make.
+//! The host's HTTP response type, and the error responses that the host generates itself.
 
 use dayfly_driver::Disclosure;
 use dayfly_host::http::durability;
@@ -9,7 +9,7 @@ use super::bindings::dayfly::replica::access;
 use super::bindings::dayfly::replica::api;
 use super::log::tell;
 
-/// An answer: the replica's, or one in its form.
+/// A buffered HTTP response from the replica or the host.
 pub struct Answer {
     pub status: u16,
     pub headers: Vec<(String, String)>,
@@ -17,7 +17,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// With one more header.
+    /// Appends a header.
     pub fn with(mut self, name: &str, value: &str) -> Self {
         self.headers.push((name.to_owned(), value.to_owned()));
         self
@@ -30,7 +30,7 @@ impl From<api::Response> for Answer {
     }
 }
 
-/// A refusal in the form of the HTTP API.
+/// Returns an error response in the format of the HTTP API.
 pub fn refusal(status: u16, code: &str, message: &str) -> Answer {
     let body = dayfly_host::http::error_body(code, message);
     Answer { status, headers: Vec::new(), body: body.to_string().into_bytes() }.with("content-type", "application/json")
@@ -51,24 +51,24 @@ impl IntoResponse for Answer {
     }
 }
 
-/// The answer to a request that has applied nothing. The reason is logged.
+/// Logs `reason` and returns a retryable 503 response for a request that was not applied.
 pub fn no_replica(reason: &str) -> Answer {
     tell(reason);
     let text = format!("{reason}; nothing was applied: retry the request");
     refusal(503, "no_replica", &text).with("retry-after", "1")
 }
 
-/// Refuses to go on while a key for the stored state or the log is missing.
+/// Fails if a cluster key that is needed to decrypt the stored state or the broker log is missing.
 pub fn check_cluster_keys() -> Result<(), Answer> {
     access::needs_resealing().map(drop).map_err(|reason| no_replica(&reason))
 }
 
-/// The response to a write that is applied, but less durable than `confirm` demands.
+/// Returns the error for a write that was applied, but is less durable than `confirm` requires.
 pub fn unconfirmed(cause: &str) -> Answer {
     refusal(503, "unconfirmed", &durability::unconfirmed(cause))
 }
 
-/// The error that replaces a response whose state could not be stored.
+/// Returns the error that replaces a response when the state it depends on could not be stored.
 pub fn not_stored(disclosure: Disclosure, reason: &str) -> Answer {
     match disclosure {
         Disclosure::Acknowledgement => unconfirmed(&durability::store_cause(reason)),

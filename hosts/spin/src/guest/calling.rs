@@ -1,4 +1,5 @@
-//! The calls of triggers (`wit/calls.wit`), by Spin's HTTP client, which follows no redirects.
+//! Makes the webhook calls of triggers (`wit/calls.wit`) with Spin's HTTP client, which does not
+//! follow redirects.
 
 use std::rc::Rc;
 
@@ -15,12 +16,12 @@ use super::host::Host;
 use super::log::tell;
 use crate::settings::Settings;
 
-/// How long a call may take, in milliseconds.
+/// Timeout of a webhook call, in milliseconds.
 const CALL_MS: u64 = 10_000;
 const MALFORMED: &str = "the URL or a header is malformed";
 
 impl Host {
-    /// Begins the calls that the component wants made.
+    /// Spawns a task for each webhook call that the component has queued.
     pub fn begin_calls(self: &Rc<Self>) {
         let may_call = self.settings.get().is_some_and(|settings| settings.trigger_hosts.is_some());
         let mut state = self.state.borrow_mut();
@@ -33,7 +34,7 @@ impl Host {
         }
     }
 
-    /// Whether a call is under way, or a trigger is about to fire.
+    /// Returns whether a webhook call is in progress or a trigger is due.
     pub fn has_trigger_work(&self) -> bool {
         let (calls, is_busy) = {
             let state = self.state.borrow();
@@ -43,7 +44,7 @@ impl Host {
     }
 }
 
-/// A task makes a call.
+/// Guard for a webhook call in progress. Decrements the count of active calls when dropped.
 struct Calling(Rc<Host>);
 
 impl Drop for Calling {
@@ -55,7 +56,8 @@ impl Drop for Calling {
 async fn make(calling: Calling, wakes: u64, call: Call) {
     let (host, id) = (&calling.0, call.id);
     let replica = host.replica();
-    // Like a response, the call reveals the write that made the trigger fire.
+    // The call reveals the write that fired the trigger, so store the write first if `confirm`
+    // requires that.
     let stored = if replica.settings.confirm.by_store() { host.persist().await } else { Ok(()) };
     let outcome = match stored {
         Ok(()) => within(CALL_MS, post(call, &replica.settings)).await,
@@ -65,7 +67,8 @@ async fn make(calling: Calling, wakes: u64, call: Call) {
     if let Err(reason) = &outcome {
         tell(&format!("trigger call failed: {reason}"));
     }
-    // Once the replica has left, the call is one of a former incarnation.
+    // Discard the result if the replica has left since the call began, because it belongs to an
+    // earlier incarnation.
     let is_wanted = Some(host.state.borrow()).is_some_and(|it| it.driver.is_awake() && it.driver.wakes() == wakes);
     if is_wanted {
         host.take(calls::settle(id, outcome.as_ref().map_err(String::as_str)));
@@ -73,7 +76,8 @@ async fn make(calling: Calling, wakes: u64, call: Call) {
     }
 }
 
-/// A reason names neither path, query nor headers, which may be secret. The answer's body is never read.
+/// Sends the webhook request without reading the response body. Error messages omit the path, query
+/// and headers, which may be secret.
 async fn post(call: Call, settings: &Settings) -> Result<Reply, String> {
     let uri: Uri = call.url.parse().map_err(|_| MALFORMED)?;
     let host = uri.authority().ok_or(MALFORMED)?.as_str();
@@ -97,7 +101,7 @@ async fn post(call: Call, settings: &Settings) -> Result<Reply, String> {
                  allowed_outbound_hosts"
             )
         }
-        // Its text may quote the request.
+        // Omit the error's text, which may quote secrets from the request.
         ErrorCode::InternalError(_) => format!("no response from {host}: internal error in Spin's HTTP client"),
         error => format!("no response from {host}: {error:?}"),
     })?;

@@ -1,4 +1,4 @@
-//! An AMQP session on a socket, with or without TLS.
+//! Connects an AMQP session to the byte stream of a socket, with optional TLS in between.
 
 use dayfly_amqp::session::Session;
 use spin_sdk::wit_bindgen::StreamWriter;
@@ -11,15 +11,16 @@ pub struct BrokerConnection {
     pub number: u64,
     pub session: Session,
     pub tls: Option<Tls>,
-    /// None while a task writes.
+    /// The socket's write half. `None` while a writer task holds it.
     pub writer: Option<StreamWriter<u8>>,
     pub is_ready: bool,
-    /// How many replicas served the queue `anyone` when it was made.
+    /// Number of consumers on the `anyone` queue at connection time, which are the peers that can
+    /// serve a bootstrap.
     pub servers: u32,
 }
 
 impl BrokerConnection {
-    /// Hands the session what the socket brought.
+    /// Feeds bytes from the socket to the AMQP session, decrypting them first if TLS is used.
     pub fn take_in(&mut self, bytes: &[u8]) -> Result<(), String> {
         match &mut self.tls {
             Some(tls) => self.session.take_in(&tls.exchange(bytes, &[])?, now_ms()),
@@ -28,7 +29,7 @@ impl BrokerConnection {
         Ok(())
     }
 
-    /// What is to be written to the socket.
+    /// Takes the bytes to write to the socket, encrypted if TLS is used.
     pub fn outgoing(&mut self) -> Vec<u8> {
         let plain = self.session.outgoing();
         let Some(tls) = &mut self.tls else { return plain };

@@ -1,4 +1,4 @@
-//! Carries out what `dayfly-driver` asks for.
+//! Executes the tasks and actions that the `dayfly-driver` state machine requests.
 
 use std::rc::Rc;
 
@@ -15,10 +15,10 @@ use super::host::{Host, State};
 use super::log::tell;
 use super::policy::{END, Guest};
 
-/// No wait for a time is longer, in milliseconds.
+/// Longest sleep between two checks of the driver's timers, in milliseconds.
 const WAIT_MAX_MS: u64 = 50;
 
-/// The effects of nothing.
+/// Returns an empty set of effects.
 pub fn nothing() -> Effects {
     Effects {
         frames: Vec::new(),
@@ -32,7 +32,8 @@ pub fn nothing() -> Effects {
 }
 
 impl Host {
-    /// Takes what a call asked for, and carries out what takes no time.
+    /// Passes the effects of a component call to the driver and performs the resulting non-blocking
+    /// actions.
     pub fn take(&self, effects: Effects) {
         let Effects { frames, next_tick, serve_anyone, quiet, started_anew, replay, done_with } = effects;
         let mut guard = self.state.borrow_mut();
@@ -51,7 +52,7 @@ impl Host {
         state.act();
     }
 
-    /// Carries out all that there is to do, until something has to be waited for.
+    /// Runs the driver's tasks until none is left or an exclusive task has to finish first.
     pub fn carry_out(self: &Rc<Self>) {
         while let Some(task) = self.next_task() {
             let effects = match task {
@@ -86,7 +87,8 @@ impl Host {
                 }
                 Task::Connect => {
                     let host = Rc::clone(self);
-                    // What comes of it is told, and the driver knows.
+                    // `connect_to_broker` logs a failure and reports it to the driver, so the
+                    // result can be dropped.
                     spawn(async move { drop(host.reach_broker().await) });
                     continue;
                 }
@@ -110,7 +112,7 @@ impl Host {
                     spawn(run(Errand(Rc::clone(self)), task));
                     break;
                 }
-                // Instances on Spin are not frozen, and gather writes for as long as they were set to.
+                // Spin never freezes an instance, and this host batches writes with a fixed delay.
                 Task::Suspend | Task::SendBurst => continue,
             };
             self.take(effects);
@@ -129,7 +131,7 @@ impl Host {
         task
     }
 
-    /// Does what is due by time, if something is.
+    /// Runs the driver's tasks if one of its timers has expired, and flushes output to the broker.
     pub fn tick(self: &Rc<Self>) {
         let now = now();
         let is_due = self.state.borrow().driver.due(now).is_some_and(|due| due <= now.steady);
@@ -140,7 +142,8 @@ impl Host {
         }
     }
 
-    /// In how many milliseconds something is due; few, since no task can wake another.
+    /// Returns the milliseconds until the driver's next timer. The result is capped, because
+    /// another task may set an earlier timer and cannot wake this one.
     pub fn until_due_ms(&self) -> u64 {
         let now = now();
         let due = self.state.borrow().driver.due(now);
@@ -153,7 +156,7 @@ impl Host {
         self.state.borrow_mut().driver.saved(is_stored, now());
     }
 
-    /// Leaves nothing at the broker.
+    /// Deletes the inbox and closes the broker connection.
     async fn retire(self: &Rc<Self>) {
         let unsent = self.state.borrow().driver.unsent_writes();
         if unsent > 0 {
@@ -174,7 +177,7 @@ impl Host {
 }
 
 impl State {
-    /// Carries out what takes no time, but for writing to the socket.
+    /// Performs the driver's pending actions on the AMQP session, without writing to the socket.
     fn act(&mut self) {
         while let Some(action) = self.driver.next_action() {
             match (action, &mut self.link) {
@@ -211,7 +214,7 @@ impl From<dayfly_driver::Receipt> for Receipt {
     }
 }
 
-/// A task carries out something that takes time, before which nothing else is begun.
+/// Guard for an asynchronous driver task that must finish before any other task starts.
 struct Errand(Rc<Host>);
 
 impl Drop for Errand {

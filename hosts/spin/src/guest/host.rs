@@ -1,4 +1,4 @@
-//! What the tasks of an instance share, and how a request is answered.
+//! The state that the tasks of a Spin instance share, and the handling of API requests.
 
 use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
@@ -19,18 +19,18 @@ use super::values::SpinValues;
 use super::writes::{Write, Writes};
 use crate::settings::{Confirm, Settings};
 
-/// How long the store and the broker have to take a write, in milliseconds.
+/// Time limit for storing a write and getting it confirmed by the broker, in milliseconds.
 pub const CONFIRM_MS: u64 = 10_000;
 
-/// An instance: a replica of its own, which is started by the first request.
+/// One Spin instance. Its replica is started by the first request.
 #[derive(Default)]
 pub struct Host {
     pub state: RefCell<State>,
-    /// Read by the first request.
+    /// The settings, which the first request reads from Spin's variables.
     pub settings: OnceCell<Settings>,
 }
 
-/// What does not change any more once the replica has been started.
+/// The replica's identity, settings and checkpoint store, which are fixed once it has started.
 pub struct Replica {
     pub name: String,
     pub settings: Settings,
@@ -40,49 +40,50 @@ pub struct Replica {
     pub started_ms: u64,
 }
 
-/// What the tasks of an instance share.
+/// Mutable state shared by the tasks of an instance.
 pub struct State {
     pub driver: Driver<Guest>,
     pub replica: Option<Rc<Replica>>,
-    /// The component has been started, and has what was stored.
+    /// Whether the component has been started and has loaded the stored state.
     pub has_begun: bool,
-    /// A task starts the replica.
+    /// Whether a task is starting the replica.
     pub is_starting: bool,
-    /// A task does what is due by time.
+    /// Whether the background task that services timers is running.
     pub is_tended: bool,
-    /// A task does what has to be over before the driver is asked for more.
+    /// Whether an exclusive task is running. The driver is not polled until it finishes.
     pub is_on_errand: bool,
-    /// A task stores what has changed.
+    /// Whether a task is writing a checkpoint.
     pub is_bundling: bool,
-    /// How many requests are being answered or linger.
+    /// Number of requests in progress, including wake streams.
     pub active: usize,
-    /// When the last of them ended.
+    /// Unix time in milliseconds at which the most recent request finished.
     pub idle_since_ms: u64,
-    /// How many calls of triggers are under way.
+    /// Number of webhook calls in progress.
     pub calls: usize,
-    /// How long it took to be complete.
+    /// Duration of the bootstrap in milliseconds, or `None` until it has finished.
     pub filled_ms: Option<u64>,
     pub writes: Writes,
     pub backlog: Backlog,
-    /// Only one task stores at a time, or a later delta could outlive an earlier one.
+    /// Whether a task is storing the backlog. Only one may do so at a time, or a crash could leave
+    /// a later delta stored without an earlier one.
     pub is_storing: bool,
-    /// How often storing has failed, and the last reason.
+    /// Number of failed writes to the key-value store, and the most recent error.
     pub store_failures: (u64, String),
-    /// The component has dropped its state after a long freeze and has not reloaded it yet.
+    /// Whether the component has dropped its state after a long freeze and not reloaded it yet.
     pub awaits_reload: bool,
     pub link: Option<BrokerConnection>,
     pub is_connecting: bool,
-    /// The last attempt to make a link failed.
+    /// Whether the last attempt to connect to the broker failed.
     pub is_away: bool,
-    /// The broker takes no messages, which the log has been told.
+    /// Whether the broker is blocking publishes. Used to log each change only once.
     pub is_blocked: bool,
-    /// The broker was away or blocked since the store was last read.
+    /// Whether the broker was unreachable or blocked since the key-value store was last read.
     pub had_outage: bool,
-    /// How many links there were.
+    /// Number of broker connections opened so far, used to give each an id.
     pub links: u64,
-    /// Why the last link ended.
+    /// The error that ended the last broker connection.
     pub trouble: Option<Refusal>,
-    /// Something has come from other replicas since the state was last stored.
+    /// Whether the state may contain changes from peers that the last checkpoint lacks.
     pub has_heard: bool,
 }
 
@@ -126,24 +127,24 @@ impl State {
         self.store_failures = (self.store_failures.0 + 1, reason);
     }
 
-    /// The replica is awake, and answers.
+    /// Returns whether the replica is awake and can serve requests.
     pub fn is_ready(&self) -> bool {
         self.driver.is_awake() && !self.driver.is_waking() && !self.is_on_errand
     }
 }
 
 impl Host {
-    /// The replica; only where it has been started.
+    /// Returns the replica's fixed properties. Panics if it has not been started.
     pub fn replica(&self) -> Rc<Replica> {
-        Rc::clone(self.state.borrow().replica.as_ref().expect("it has been started"))
+        Rc::clone(self.state.borrow().replica.as_ref().expect("the replica has been started"))
     }
 
-    /// Waits until something holds that other tasks, or time, bring about.
+    /// Polls until the condition holds, running the driver's timers in the meantime.
     pub async fn until(self: &Rc<Self>, holds: impl Fn(&State) -> bool) {
         self.until_within(u64::MAX, holds).await;
     }
 
-    /// The same, so many milliseconds at most.
+    /// Polls until the condition holds or `ms` milliseconds have passed.
     pub async fn until_within(self: &Rc<Self>, ms: u64, holds: impl Fn(&State) -> bool) {
         let until_ms = now_ms().saturating_add(ms);
         while !holds(&self.state.borrow()) && now_ms() < until_ms {
@@ -152,14 +153,15 @@ impl Host {
         }
     }
 
-    /// Answers a request of the HTTP API.
+    /// Handles a request to the HTTP API, and holds the response until it is durable.
     pub async fn answer(self: &Rc<Self>, request: &api::Request) -> Answer {
         let _busy = Busy::new(self);
         if let Err(refused) = self.begin().await {
             return refused;
         }
         let replica = self.replica();
-        // Else what the others have might be missed. Who is not complete by then answers from what it has, and says so.
+        // Wait for the bootstrap, so that the response includes the peers' data. After the timeout,
+        // the replica responds from partial state and marks the response as incomplete.
         let fill_ms = (replica.started_ms + replica.settings.fill_ms).saturating_sub(now_ms());
         self.until_within(fill_ms, |state| state.driver.is_complete()).await;
         if let Err(refused) = check_cluster_keys() {
@@ -177,7 +179,7 @@ impl Host {
         }
     }
 
-    /// Waits until everything that a response depends on is as durable as `confirm` demands.
+    /// Waits until the state that a response depends on is as durable as `confirm` requires.
     async fn await_durability(
         self: &Rc<Self>,
         disclosure: Disclosure,
@@ -215,7 +217,7 @@ impl Host {
         }
     }
 
-    /// Waits until a frame is sent, and confirmed by the broker if `confirm` demands that.
+    /// Waits until a write's frame is sent and, if `confirm` requires it, confirmed by the broker.
     async fn await_frame(self: &Rc<Self>, write: &Write, confirm: Confirm, until_ms: u64) -> Result<(), Answer> {
         loop {
             self.tick();
@@ -231,7 +233,8 @@ impl Host {
     }
 }
 
-/// A request that is being answered: it keeps the replica awake. Also a task that Spin cancels ends it.
+/// Guard that keeps the replica awake while a request is in progress. It is also released if Spin
+/// cancels the task.
 pub struct Busy(Rc<Host>);
 
 impl Busy {

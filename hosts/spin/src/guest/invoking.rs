@@ -1,4 +1,5 @@
-//! A request on its way through the component. One that waits for a lease is parked at the driver, and its task waits for the answer.
+//! Passes requests to the component. A request that needs a counter lease is parked in the driver,
+//! and its task polls for the response.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -12,7 +13,8 @@ use super::host::Host;
 use super::policy::{Invoked, Parked};
 
 impl Host {
-    /// Has the component answer. None: the request was dropped while it waited for a lease, and has applied nothing.
+    /// Runs a request on the component. Returns `None` if the request was dropped, without being
+    /// applied, while it waited for a counter lease.
     pub async fn invoke(self: &Rc<Self>, request: &api::Request) -> Option<Invoked> {
         let mut lease = Vec::new();
         let invoked = self.invoke_once(request);
@@ -27,7 +29,7 @@ impl Host {
         parked.answer.take()
     }
 
-    /// Asks a parked request again, unless Spin has cancelled its task: nobody would hear the answer.
+    /// Retries a parked request, unless Spin has cancelled the task that waits for its response.
     pub fn invoke_parked(&self, parked: Rc<Parked>) {
         if Rc::strong_count(&parked) == 1 {
             return;
@@ -42,7 +44,7 @@ impl Host {
 
     fn invoke_once(&self, request: &api::Request) -> Invoked {
         let mut response = api::invoke(request);
-        // Before the effects, which may have that frame.
+        // Register the frame before applying the effects, which may already publish it.
         let write = response.after.map(|id| self.state.borrow_mut().writes.expect(id));
         self.take(std::mem::replace(&mut response.effects, nothing()));
         self.flush();

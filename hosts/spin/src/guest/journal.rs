@@ -1,7 +1,7 @@
-//! Stores the changes of the state in the key-value store, in the order in which they happened.
+//! Writes state changes to Spin's key-value store in the order in which they happened.
 //!
 //! Spin 4.0 drops an instance as soon as its last response is sent, so background work cannot be
-//! relied on: a request task stores whatever its response depends on before it returns.
+//! relied on. Each request task stores the changes that its response depends on before it returns.
 
 use super::bindings::dayfly::replica::journal;
 use super::clock::{now_ms, pause};
@@ -15,17 +15,17 @@ impl Host {
         self.state.borrow_mut().backlog.push(delta);
     }
 
-    /// Returns once the store has the present state.
+    /// Waits until the key-value store contains the current state.
     ///
     /// # Errors
-    /// The store fails, or takes too long. The changes stay in the backlog.
+    /// Fails if the store returns an error or times out. The changes stay in the backlog.
     pub async fn persist(&self) -> Result<(), String> {
         self.record_changes();
         self.store_backlog().await
     }
 
-    /// Returns once the store has all changes that are in the backlog now. Concurrent callers
-    /// share one write to the store.
+    /// Waits until all changes that are now in the backlog are stored. Concurrent callers share one
+    /// write to the store.
     ///
     /// # Errors
     /// As for [`Self::persist`].
@@ -53,7 +53,7 @@ impl Host {
         }
     }
 
-    /// Stores the next value of deltas, or a checkpoint if one is needed.
+    /// Stores the next batch of deltas as one value, or a full checkpoint if the backlog needs one.
     async fn store_next(&self, _turn: Storing<'_>) {
         let (needs_checkpoint, recorded) = {
             let backlog = &self.state.borrow().backlog;
@@ -73,7 +73,7 @@ impl Host {
     }
 }
 
-/// Lets another task store once this one is done or cancelled.
+/// Guard for the exclusive right to store the backlog, released on completion or cancellation.
 struct Storing<'a>(&'a Host);
 
 impl Drop for Storing<'_> {

@@ -1,5 +1,6 @@
-//! The life of a replica in an instance: started by the first request, awake while requests come or linger, and ended in
-//! good order before Spin drops the instance. If another request comes first, it wakes again.
+//! The lifecycle of an instance's replica. It is started by the first request, stays awake while
+//! there are requests, and shuts down gracefully before Spin drops the instance. A request that
+//! arrives after the shutdown wakes it again.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -21,24 +22,26 @@ use super::policy::driver;
 use super::values::{SpinValues, shelved};
 use crate::settings::Settings;
 
-/// How long a newcomer waits to be handed the database, in milliseconds, if somebody serves.
+/// How long a new replica waits for a peer to serve its bootstrap, in milliseconds.
 const BOOTSTRAP_MS: u32 = 1_000;
-/// By how much clocks may disagree, in milliseconds.
+/// Assumed maximum clock skew between replicas, in milliseconds.
 const SKEW_MS: u64 = 2_000;
-/// How long the end tries to send writes that the broker has not taken. They are stored by then, and Spin may drop the
-/// instance at any time.
+/// How long a shutdown keeps trying to send unconfirmed writes. They are already stored, and Spin
+/// may drop the instance at any time.
 const SEND_MAX: Duration = Duration::from_secs(5);
-/// For how much longer triggers keep an instance without requests awake at most, in milliseconds: a call, and one repetition.
+/// How long pending triggers can keep an idle instance awake, in milliseconds: enough for a webhook
+/// call and one retry.
 const TRIGGERS_MAX_MS: u64 = 30_000;
 
 impl Host {
-    /// The settings, whose keys the component has then.
+    /// Returns the settings. The first call reads them and passes the keys and the allowed trigger
+    /// hosts to the component.
     pub async fn settings(&self) -> Result<&Settings, Answer> {
         if let Some(known) = self.settings.get() {
             return Ok(known);
         }
         let read = read_settings().await.map_err(|reason| no_replica(&reason))?;
-        // Another request may have been quicker.
+        // A concurrent request may have initialised the settings during the await.
         if self.settings.get().is_none() {
             let [token_keys, cluster_keys] =
                 [&read.token_keys, &read.cluster_keys].map(|it| it.as_ref().map(Secret::expose));
@@ -50,10 +53,10 @@ impl Host {
         Ok(self.settings.get_or_init(|| read))
     }
 
-    /// Makes sure that the replica is awake.
+    /// Starts or wakes the replica if necessary, and waits until it can serve requests.
     ///
     /// # Errors
-    /// There is none; the answer says why.
+    /// Returns the error response to send if no replica is available.
     pub async fn begin(self: &Rc<Self>) -> Result<(), Answer> {
         self.until(|state| !state.is_starting).await;
         check_cluster_keys()?;
@@ -63,7 +66,7 @@ impl Host {
         if !std::mem::replace(&mut self.state.borrow_mut().is_tended, true) {
             spawn(tend(Tending(Rc::clone(self))));
         }
-        // One that is about to end does so first, and then wakes again.
+        // If the replica is shutting down, let it finish quickly and then wake it again.
         self.state.borrow_mut().driver.hurry(now());
         self.until(|state| !state.driver.is_leaving() && !state.is_on_errand).await;
         if self.state.borrow().driver.is_frozen() {
@@ -71,7 +74,8 @@ impl Host {
         }
         self.carry_out();
         self.until(State::is_ready).await;
-        // What is written before there is a link cannot be confirmed. A broker that was away at the last attempt is not waited for.
+        // Writes cannot be confirmed without a broker connection, so connect first. Skip the wait
+        // if the last attempt failed.
         let (is_linked, is_away) = {
             let state = self.state.borrow();
             (state.driver.is_linked(), state.is_away)
@@ -85,7 +89,7 @@ impl Host {
         Ok(())
     }
 
-    /// Starts the replica with the state that is stored.
+    /// Connects to the broker and starts the replica from the stored state.
     async fn start(self: &Rc<Self>) -> Result<(), Answer> {
         self.state.borrow_mut().is_starting = true;
         let starting = Starting(Rc::clone(self));
@@ -108,7 +112,8 @@ impl Host {
             Err(refused @ Refusal::Refused(_)) => return Err(no_replica(&refused.to_string())),
         };
         let replica = self.replica();
-        // After the inbox is there: what is written from then on comes by it, and what was written before is stored.
+        // Load after the inbox exists, so that no write is missed: earlier writes are in the store,
+        // and later ones arrive in the inbox.
         let loaded = replica.shelf.load().await.map_err(|reason| no_replica(&reason))?;
         let config = config(&replica, servers);
         if replica.settings.shared.hold_folding {
@@ -134,7 +139,7 @@ impl Host {
         Ok(())
     }
 
-    /// Hands stored state to the component.
+    /// Merges state loaded from the key-value store into the component.
     fn take_in(&self, loaded: Loaded) {
         let replica = self.replica();
         for key in &loaded.broken {
@@ -158,7 +163,7 @@ impl Host {
         }
     }
 
-    /// Joins chunks, each given with the key of the value that it comes from.
+    /// Merges chunks into the component. Each chunk is paired with the store key it was read from.
     fn load_chunks(&self, chunks: &[(String, Vec<u8>)]) {
         for (key, chunk) in chunks {
             match checkpoint::load(chunk) {
@@ -171,15 +176,17 @@ impl Host {
         }
     }
 
-    /// Hands in what is stored once more: after a stop that outlasted the retention the component has no state.
+    /// Reloads the stored state. The component drops its state after a pause longer than the
+    /// retention.
     pub async fn load(&self) {
-        // The backlog has changes of the dropped state, which only come back through the store. A
-        // failure is logged, and their clients have received an error.
+        // Store the backlog first, since its changes can only return to the component through the
+        // store. On failure the error is logged, and the clients that made them have received an
+        // error.
         let _ = self.store_backlog().await;
         let replica = self.replica();
         match replica.shelf.load().await {
             Ok(loaded) => self.take_in(loaded),
-            // Peers have it, or the next instance.
+            // The data can still be recovered from peers or by the next instance.
             Err(reason) => {
                 replica.shelf.note_version(0);
                 tell(&reason);
@@ -188,8 +195,8 @@ impl Host {
         self.state.borrow_mut().awaits_reload = false;
     }
 
-    /// Reads the store again once an outage of the broker is over. An instance that ended meanwhile has left its writes
-    /// only there, where they would wait for the next new instance.
+    /// Rereads the key-value store after a broker outage. An instance that exited during the outage
+    /// left its writes only in the store, where they would stay unseen until a new instance starts.
     fn catch_up_after_outage(self: &Rc<Self>) {
         let mut state = self.state.borrow_mut();
         let is_over = state.driver.is_linked() && !state.is_blocked && state.is_ready() && state.driver.is_complete();
@@ -201,23 +208,26 @@ impl Host {
 
     async fn join_stored(&self) -> Result<(), String> {
         let replica = self.replica();
-        // A shelf of its own, so that this instance does not go on to replace the values of instances that still run.
+        // Load through a separate handle, so that this instance's next checkpoint does not replace
+        // the values of instances that are still running.
         let loaded =
             Shelf::new(SpinValues::open().await?, &replica.settings.shared.cluster, &replica.name).load().await?;
-        // Parts that the component refuses are reported by each instance that starts.
+        // Ignore chunks that the component rejects, since every instance logs them when it starts.
         let chunks = loaded.parts.iter().chain(&loaded.deltas);
         chunks.filter_map(|(_, chunk)| checkpoint::load(chunk).ok()).for_each(|effects| self.take(effects));
         self.take(checkpoint::replay(&loaded.writes, false));
         let lease = Some(self.state.borrow()).filter(|it| it.is_ready()).and_then(|it| it.driver.awake_until_ms());
         if let Some(until_ms) = lease {
-            // Repeating the lease sends a heartbeat with the new root, from which peers learn that they lack something.
+            // Announcing the awake period again sends a heartbeat with the new state digest, which
+            // prompts peers to request repair.
             self.take(lifecycle::wake(until_ms));
             self.flush();
         }
         Ok(())
     }
 
-    /// Whether the store may lack what peers sent, or has what is of no use any more.
+    /// Returns whether a checkpoint is due, because the store may lack changes from peers or
+    /// contains data of retired writers.
     pub fn is_store_outdated(&self) -> bool {
         self.state.borrow().has_heard || self.replica().shelf.has_retired(folding::retired)
     }
@@ -228,10 +238,11 @@ impl Host {
         is_bundling || self.checkpoint().await.inspect_err(|reason| tell(reason)).is_ok()
     }
 
-    /// Stores a checkpoint of the present state, which replaces the stored deltas.
+    /// Stores a checkpoint of the current state, which replaces the stored deltas.
     ///
     /// # Errors
-    /// The store fails, or the component lacks the state that the checkpoint would replace.
+    /// Fails if the store returns an error, or if the component has dropped its state and not
+    /// reloaded it yet.
     pub async fn checkpoint(&self) -> Result<(), String> {
         while std::mem::replace(&mut self.state.borrow_mut().is_bundling, true) {
             pause(1).await;
@@ -251,7 +262,7 @@ impl Host {
     }
 }
 
-/// What the variables say.
+/// Reads the settings from Spin's application variables.
 async fn read_settings() -> Result<Settings, String> {
     let mut values = BTreeMap::new();
     for name in crate::settings::variables() {
@@ -264,11 +275,13 @@ async fn read_settings() -> Result<Settings, String> {
     Settings::read(|name| values.get(name).cloned())
 }
 
-/// The component's configuration, where so many replicas serve; none: that is not known.
+/// Builds the component's configuration, given the number of peers that can serve a bootstrap
+/// (`None` if unknown).
 fn config(replica: &Replica, servers: Option<u32>) -> Config {
     let settings = &replica.settings;
     let bootstrap_ms = match servers {
-        // Nobody would answer. With a log it asks all the same, since that is what it reads the log after.
+        // No peer can serve a bootstrap, so do not wait. With a broker log, use a 1 ms timeout
+        // instead of 0, because the log is only replayed after a bootstrap request.
         Some(0) => u32::from(settings.shared.log_bytes > 0),
         Some(_) | None => BOOTSTRAP_MS,
     };
@@ -292,7 +305,8 @@ fn config(replica: &Replica, servers: Option<u32>) -> Config {
     }
 }
 
-/// Does what is due by time, until no request has come for a while and the replica has left.
+/// Background task that services timers. Shuts the replica down once the instance is idle, and then
+/// exits.
 async fn tend(tending: Tending) {
     let host = &tending.0;
     let mut watch = Watch::new(now());
@@ -301,13 +315,15 @@ async fn tend(tending: Tending) {
         watch.expect(Duration::from_millis(wait_ms), now());
         pause(wait_ms).await;
         if watch.gap(now()).is_some() {
-            // What came over it and is not acknowledged comes again.
+            // The instance was paused, so the connection may be dead. The broker redelivers
+            // unacknowledged messages on the next connection.
             host.state.borrow_mut().forget_link();
         }
         if let Some(link) = &mut host.state.borrow_mut().link {
             link.session.tick(now_ms());
         }
-        // A broker that is silent for too long brings nothing that would have the reading task look.
+        // Process session events here too: a heartbeat timeout produces no input that would wake
+        // the reader task.
         host.hear();
         host.note_alarm();
         host.catch_up_after_outage();
@@ -330,7 +346,8 @@ async fn tend(tending: Tending) {
     }
 }
 
-/// A task starts the replica. If it fails or is cancelled, the next request tries again.
+/// Guard for a start in progress. Resets the state on failure or cancellation, so that the next
+/// request tries again.
 struct Starting(Rc<Host>);
 
 impl Starting {
@@ -349,7 +366,7 @@ impl Drop for Starting {
     }
 }
 
-/// A task tends the replica. If it is cancelled, the next request begins another.
+/// Guard for the timer task. If the task is cancelled, the next request spawns a new one.
 struct Tending(Rc<Host>);
 
 impl Drop for Tending {

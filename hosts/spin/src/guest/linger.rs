@@ -15,12 +15,12 @@ use super::clock::{now, now_ms, pause};
 use super::host::{Busy, Host};
 use super::policy::LEASE_MS;
 
-/// The longest time.
+/// The longest period that a wake request may specify, in seconds.
 const SECONDS_MAX: f64 = 3_600.0;
-/// Between two lines, in milliseconds.
+/// Interval between status lines, in milliseconds.
 const LINE_MS: u64 = 1_000;
 
-/// What a linger request gets: a stream, or a refusal.
+/// The response to a wake request: an error, or a stream of status lines.
 pub enum Lingering {
     Refused(Answer),
     Begun(Result<types::Response, types::ErrorCode>),
@@ -35,7 +35,7 @@ impl IntoResponse for Lingering {
     }
 }
 
-/// The period of a request to either route, in milliseconds.
+/// Validates a wake or linger request and returns the requested period in milliseconds.
 fn period_ms(request: &api::Request) -> Result<u64, Answer> {
     let (method, body) = if request.path == wake::PATH {
         ("POST", serde_json::from_slice(&request.body).unwrap_or_default())
@@ -50,7 +50,8 @@ fn period_ms(request: &api::Request) -> Result<u64, Answer> {
     let accepts_stream =
         request.headers.iter().any(|(name, value)| name == "accept" && value.contains(wake::STREAM_TYPE));
     if request.path == wake::PATH && !accepts_stream {
-        // Released keepers cannot read a stream here, and switch to the alias after a 404.
+        // Keepers from earlier releases cannot read a stream from this route. A 404 makes them fall
+        // back to `/v1/linger`.
         let text = format!("on Spin this route responds with a stream: send `accept: {}`", wake::STREAM_TYPE);
         return Err(refusal(404, "no_such_path", &text));
     }
@@ -58,7 +59,7 @@ fn period_ms(request: &api::Request) -> Result<u64, Answer> {
     wake::period(&body, 1.0..=SECONDS_MAX).map(|period| period.as_millis() as u64).ok_or_else(invalid)
 }
 
-/// Begins to linger.
+/// Keeps the replica awake for the requested period and streams its status until then.
 pub async fn answer(host: &Rc<Host>, request: &api::Request) -> Lingering {
     let period_ms = match period_ms(request) {
         Ok(period_ms) => period_ms,
@@ -69,7 +70,7 @@ pub async fn answer(host: &Rc<Host>, request: &api::Request) -> Lingering {
     if let Err(refused) = host.begin().await {
         return Lingering::Refused(refused);
     }
-    // Announced once, and not each few seconds.
+    // Announce the whole period once, instead of renewing it every few seconds.
     if host.state.borrow().driver.awake_until_ms().is_none_or(|awake_until_ms| awake_until_ms < until_ms) {
         host.state.borrow_mut().driver.wake(Some(until_ms + LEASE_MS / 2), now());
         host.carry_out();
@@ -78,7 +79,7 @@ pub async fn answer(host: &Rc<Host>, request: &api::Request) -> Lingering {
     let lingering = Rc::clone(host);
     spawn(async move {
         let _busy = busy;
-        // Whoever left is not told any more: the stream is closed then.
+        // Sending fails once the client has disconnected, which ends the loop.
         while lines.try_send(line(&lingering)).is_ok() {
             let left_ms = until_ms.saturating_sub(now_ms());
             if left_ms == 0 {
@@ -96,14 +97,14 @@ pub async fn answer(host: &Rc<Host>, request: &api::Request) -> Lingering {
         ("dayfly-complete", if complete { "true" } else { "false" }),
     ];
     for (name, value) in headers {
-        let value = value.parse().expect("names of replicas are fit for headers");
+        let value = value.parse().expect("replica names are valid header values");
         response.headers_mut().insert(name, value);
     }
     Lingering::Begun(response.into_response())
 }
 
 impl Host {
-    /// What the component tells of itself.
+    /// Returns the replica's `/v1/status` document.
     pub fn status(&self) -> Value {
         let request = api::Request {
             method: "GET".to_owned(),
@@ -117,13 +118,13 @@ impl Host {
         serde_json::from_slice(&response.body).unwrap_or_default()
     }
 
-    /// How many writes are not with the broker.
+    /// Returns the number of writes that the broker has not confirmed yet.
     pub fn unsent_writes(&self) -> u64 {
         self.status()["unsettled"].as_u64().unwrap_or(0)
     }
 }
 
-/// A status line.
+/// Returns the replica's wake status as one line of JSON.
 fn line(host: &Host) -> Vec<u8> {
     let status = host.status();
     let state = host.state.borrow();

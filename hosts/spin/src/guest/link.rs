@@ -1,4 +1,5 @@
-//! The one connection of an instance to the broker.
+//! Manages the instance's single broker connection: connecting, the reader and writer tasks, and
+//! passing session events to the driver.
 
 use std::rc::Rc;
 
@@ -15,18 +16,19 @@ use super::log::tell;
 use super::socket::{self, Reader};
 use super::tls::Tls;
 
-/// How long an attempt to connect may take, in milliseconds, and how long the handshake after it.
+/// Timeout in milliseconds for the TCP connection, and again for the AMQP handshake.
 const CONNECT_MS: u64 = 2_000;
-/// How much is read at once.
+/// Size of the socket read buffer.
 const READ_BYTES: usize = 64 << 10;
-/// For how long an inbox is kept without an instance, in milliseconds. Spin's instances are dropped and not frozen, so it
-/// outlasts a broken connection, and what was missed for longer is repaired.
+/// How long the broker keeps an unused inbox, in milliseconds. Spin drops instances instead of
+/// freezing them, so the inbox only has to survive a reconnect. Repair covers longer gaps.
 const INBOX_MS: u64 = 60_000;
-/// How often each side shows that it lives, in seconds.
+/// AMQP heartbeat interval, in seconds.
 const HEARTBEAT_S: u16 = 20;
 
 impl Host {
-    /// Connects, unless there is a link, or another task is about to make one: then that is waited for.
+    /// Connects to the broker unless already connected. If another task is connecting, waits for
+    /// its result first.
     pub async fn reach_broker(self: &Rc<Self>) -> Result<(), Refusal> {
         if self.state.borrow().is_connecting {
             self.until(|state| !state.is_connecting).await;
@@ -102,8 +104,9 @@ impl Host {
         Ok(())
     }
 
-    /// Has a task write what the session has for the broker, unless one does already: that one writes all. Nobody else waits
-    /// for it, since a broker that takes no messages reads nothing either.
+    /// Spawns a task to write the session's pending output, unless a writer task is already
+    /// running. Callers never wait for the write, because a broker that blocks publishes also stops
+    /// reading from the socket.
     pub fn flush(&self) {
         let mut state = self.state.borrow_mut();
         let Some(link) = &mut state.link else { return };
@@ -119,7 +122,7 @@ impl Host {
         spawn(write(Writing { host: HOST.with(Rc::clone), number, writer }, bytes));
     }
 
-    /// Says once that the broker takes no messages, and once that it does again.
+    /// Logs when the broker starts or stops blocking publishes.
     pub fn note_alarm(&self) {
         let mut state = self.state.borrow_mut();
         let Some(link) = state.link.as_ref().filter(|link| link.is_ready) else { return };
@@ -135,13 +138,14 @@ impl Host {
         }
     }
 
-    /// What a client is told of a write that the broker did not confirm.
+    /// Returns the reason to report to a client whose write the broker did not confirm.
     pub fn unconfirmed(&self) -> String {
         let state = self.state.borrow();
         durability::broker_cause(state.link.as_ref().filter(|link| link.is_ready).map(|link| link.session.blocked()))
     }
 
-    /// Hands on what has come over the link. What comes before the component has been started waits.
+    /// Passes all pending session events to the driver and runs its tasks. Messages that arrive
+    /// before the component has started stay queued.
     pub fn hear(self: &Rc<Self>) {
         while self.state.borrow_mut().hear() {}
         self.carry_out();
@@ -149,7 +153,8 @@ impl Host {
 }
 
 impl State {
-    /// The next thing that has come over the link; whether there was one.
+    /// Passes the next session event to the driver. Returns `false` if there is none or the
+    /// connection has ended.
     fn hear(&mut self) -> bool {
         let Some(link) = self.link.as_mut().filter(|link| self.has_begun || !link.is_ready) else { return false };
         if link.session.take_absent_log() {
@@ -190,7 +195,8 @@ impl State {
         false
     }
 
-    /// The link is of no use any more. One that never was ready is told of by who makes it.
+    /// Drops the broker connection and notifies the driver. If the handshake had not finished, the
+    /// connecting task notifies it instead.
     pub fn forget_link(&mut self) {
         if self.link.take().is_some_and(|link| link.is_ready) {
             self.had_outage = true;
@@ -199,7 +205,7 @@ impl State {
     }
 }
 
-/// A task makes a link.
+/// Guard that marks a connection attempt as in progress.
 struct Connecting(Rc<Host>);
 
 impl Connecting {
@@ -218,7 +224,8 @@ impl Drop for Connecting {
     }
 }
 
-/// A task has the writer of a link. If it is cancelled, an AMQP frame may have been cut, so the link is lost.
+/// Holds the socket's write half for a writer task. Cancelling the task may truncate an AMQP frame,
+/// so the connection is then dropped.
 struct Writing {
     host: Rc<Host>,
     number: u64,
@@ -226,11 +233,12 @@ struct Writing {
 }
 
 impl Writing {
-    /// What the session has for the broker by now. If there is nothing, the writer is given back.
+    /// Returns the next bytes to write. If there are none, hands the write half back to the
+    /// connection.
     fn go_on(&mut self) -> Option<Vec<u8>> {
         let mut state = self.host.state.borrow_mut();
         let Some(link) = state.link.as_mut().filter(|link| link.number == self.number) else {
-            // That of a link that is gone may go as well.
+            // The connection has been closed or replaced, so drop its write half too.
             self.writer = None;
             return None;
         };
@@ -257,7 +265,7 @@ impl Drop for Writing {
 async fn write(mut writing: Writing, mut bytes: Vec<u8>) {
     while let Some(writer) = &mut writing.writer {
         if !writer.write_all(bytes).await.is_empty() {
-            // The reading half tells why.
+            // The write failed. Dropping the guard closes the connection.
             return;
         }
         match writing.go_on() {
@@ -267,7 +275,7 @@ async fn write(mut writing: Writing, mut bytes: Vec<u8>) {
     }
 }
 
-/// A task reads what comes over a link. Without it the link is of no use.
+/// Guard for the reader task. The connection is dropped when the task ends.
 struct Reading {
     host: Rc<Host>,
     number: u64,
@@ -288,7 +296,7 @@ impl Drop for Reading {
 }
 
 async fn read(reading: Reading, mut reader: Reader) {
-    // Until the link is another, or none: also a broker that does not close the socket is not read from then.
+    // Stop once the connection is dropped or replaced, even if the broker keeps the socket open.
     while reading.is_of_present_link() {
         let (read, bytes) = reader.bytes.read(Vec::with_capacity(READ_BYTES)).await;
         {

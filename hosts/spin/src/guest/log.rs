@@ -1,10 +1,10 @@
-//! Logging.
+//! Logging to the application's stderr through WASI streams.
 
 use spin_sdk::wasip3::cli::stderr::write_via_stream;
 use spin_sdk::wasip3::wit_stream;
 use spin_sdk::wit_bindgen::spawn;
 
-/// Writes a line to the standard error of the application, for whoever runs it.
+/// Writes a line to stderr from a background task.
 pub fn tell(line: &str) {
     let line = format!("dayfly: {line}\n").into_bytes();
     spawn(async move {
@@ -12,7 +12,7 @@ pub fn tell(line: &str) {
         let written = write_via_stream(reader);
         writer.write_all(line).await;
         drop(writer);
-        // There is nobody to tell that it cannot be told.
+        // A failure to log cannot be reported anywhere, so ignore it.
         let _ = written.await;
     });
 }

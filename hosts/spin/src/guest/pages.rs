@@ -1,4 +1,5 @@
-//! Pages on the web that ask for something: what `dayfly_host::http::origin` says of them, for Spin.
+//! Applies the origin policy of `dayfly_host::http::origin` (CORS and `Host` checks) to Spin
+//! requests.
 
 use dayfly_host::http::origin::{Headers, Stranger, permission, shown};
 use spin_sdk::http::{HeaderMap, Method, Uri};
@@ -6,10 +7,11 @@ use spin_sdk::http::{HeaderMap, Method, Uri};
 use super::answer::{Answer, refusal};
 use crate::settings::Settings;
 
-/// The origin of the page that may see the answer; none if there is no such page.
+/// The origin that may read the response, or `None` if no CORS headers are needed.
 type Page = Option<String>;
 
-/// Lets a request in. The error is the answer to one that goes no further.
+/// Checks a request's `Origin` and `Host` headers. `Err` holds the response to send immediately: a
+/// rejection, or the reply to a CORS preflight.
 pub fn admit(settings: &Settings, method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<Page, Answer> {
     let header = |name: &str| headers.get(name)?.to_str().ok();
     let asked = uri.authority().map(|authority| authority.as_str()).or_else(|| header("host"));
@@ -35,7 +37,7 @@ pub fn admit(settings: &Settings, method: &Method, uri: &Uri, headers: &HeaderMa
     }
 }
 
-/// Lets the page see an answer.
+/// Adds the CORS headers that let the origin read the response.
 pub fn show(page: Page, answer: Answer) -> Answer {
     with(answer, page.map(|origin| shown(&origin)).unwrap_or_default())
 }

@@ -1,4 +1,4 @@
-//! How this host configures `dayfly-driver`.
+//! Configures `dayfly-driver` for the Spin host.
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -12,23 +12,27 @@ use super::bindings::dayfly::replica::types::Frame;
 use super::clock::now;
 use super::writes::Write;
 
-/// For how long a replica says that it is awake, in milliseconds. It takes that back when it ends in good order.
+/// Length of the awake period that a replica announces, in milliseconds. A graceful shutdown ends
+/// it early.
 pub const LEASE_MS: u64 = 10_000;
-/// How long the end waits for frames without writes to be settled, and then for the end of the connection.
+/// How long a shutdown waits for frames without writes to be confirmed, and again for the
+/// connection to close.
 pub const END: Duration = Duration::from_millis(500);
-/// How often state is stored in a long awake period.
+/// Interval between checkpoints while the replica is awake.
 const SAVE_EVERY: Duration = Duration::from_secs(10);
 
-/// The component's answer, with the frame of its write if it has one.
+/// The component's response and, for a write, the progress of the frame that carries it.
 pub type Invoked = (api::Response, Option<Rc<Write>>);
 
-/// A parked request, which its task and the driver share. If only one of them has it, the other has given it up.
+/// A request that waits for a counter lease, shared by its task and the driver. A reference count
+/// of one means that the other side has dropped it.
 pub struct Parked {
     pub request: RefCell<api::Request>,
     pub answer: Cell<Option<Invoked>>,
 }
 
-/// A host within a guest. Requests are answered by tasks of their own, so the driver has only those that wait for leases.
+/// The driver's host types for Spin. Each request is handled by its own task, so the driver only
+/// sees requests that wait for a counter lease.
 pub struct Guest;
 
 impl dayfly_driver::Host for Guest {
@@ -46,7 +50,7 @@ impl dayfly_driver::Host for Guest {
     }
 }
 
-/// A driver for a replica that is about to start.
+/// Creates the driver for a new replica.
 pub fn driver() -> Driver<Guest> {
     let policy = Policy {
         lease: Lease::Standing { lease_ms: LEASE_MS },

@@ -1,4 +1,4 @@
-//! A TCP connection, as two streams.
+//! Opens TCP connections over WASI sockets, as a pair of byte streams.
 
 use std::net::IpAddr;
 
@@ -11,7 +11,7 @@ use spin_sdk::wasip3::sockets::types::{
 use spin_sdk::wasip3::wit_stream;
 use spin_sdk::wit_bindgen::{FutureReader, StreamReader, StreamWriter};
 
-/// The half that is read. It keeps the socket.
+/// The read half of a connection, which also keeps the socket open.
 pub struct Reader {
     pub bytes: StreamReader<u8>,
     _ended: FutureReader<Result<(), ErrorCode>>,
@@ -19,10 +19,10 @@ pub struct Reader {
     _socket: TcpSocket,
 }
 
-/// Connects to a host, which is an address or a name.
+/// Resolves the broker's host and connects to the first address that accepts.
 ///
 /// # Errors
-/// Names what would help.
+/// Returns the error for the last address tried, with advice on fixing it where possible.
 pub async fn connect(to: &Address) -> Result<(Reader, StreamWriter<u8>), Refusal> {
     let mut failed = Refusal::Unreachable(format!("the broker's host name {} resolves to no address", to.host));
     for address in addresses(&to.host).await? {
@@ -52,8 +52,8 @@ async fn connect_to(address: IpAddr, port: u16) -> Result<(Reader, StreamWriter<
         }
     };
     let socket = TcpSocket::create(family)?;
-    // A broker that vanished ends the read that waits for it, and so the task that an instance may be kept alive for.
-    // Where the platform cannot, heartbeats find it out.
+    // TCP keepalive ends a pending read if the broker disappears, so that the reader task cannot
+    // keep the instance alive. If the platform lacks it, AMQP heartbeats detect the failure.
     let _ = keep_alive(&socket);
     socket.connect(address).await?;
     let (writer, outgoing) = wit_stream::new();

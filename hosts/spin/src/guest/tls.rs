@@ -1,4 +1,4 @@
-//! TLS for the connection to the broker. Spin has none for sockets, so it runs in the guest.
+//! TLS for the broker connection. Spin offers no TLS for raw sockets, so rustls runs in the guest.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -13,7 +13,8 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::clock::{now_ms, random};
 
-/// The most plaintext in a record (RFC 8446, section 5.1), and room for such a record with whatever rustls puts before it.
+/// Maximum plaintext size of a TLS record (RFC 8446, section 5.1). `RECORD_BYTES` adds room for the
+/// overhead that rustls writes.
 const PLAIN_BYTES: usize = 16 << 10;
 const RECORD_BYTES: usize = PLAIN_BYTES + 2_048;
 
@@ -33,19 +34,20 @@ impl TimeProvider for WasiClock {
     }
 }
 
-/// The client's side of a connection, without I/O.
+/// The client side of a TLS connection. It does no I/O itself.
 pub struct Tls {
     connection: UnbufferedClientConnection,
-    /// Received, and not a whole record yet.
+    /// Received bytes that do not form a complete record yet.
     incoming: Vec<u8>,
-    /// Plaintext that waits for the end of the handshake.
+    /// Plaintext that is queued until the handshake completes.
     waiting: Vec<u8>,
-    /// To be written to the socket.
+    /// Encrypted bytes to write to the socket.
     pub outgoing: Vec<u8>,
 }
 
 impl Tls {
-    /// For a server of this name, whose certificate one of the usual authorities has signed, or one of these (PEM).
+    /// Creates a client for `host` that trusts the public root CAs and any PEM certificates in
+    /// `authorities`.
     pub fn new(host: &str, authorities: Option<&str>) -> Result<Self, String> {
         let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
         if let Some(pem) = authorities {
@@ -62,7 +64,8 @@ impl Tls {
         Ok(Self { connection, incoming: Vec::new(), waiting: Vec::new(), outgoing: Vec::new() })
     }
 
-    /// Takes what the socket brought and what is to be sent. Gives the plaintext that was received.
+    /// Processes bytes `received` from the socket and encrypts `to_send` into `outgoing`. Returns
+    /// the decrypted plaintext.
     pub fn exchange(&mut self, received: &[u8], to_send: &[u8]) -> Result<Vec<u8>, String> {
         self.incoming.extend_from_slice(received);
         self.waiting.extend_from_slice(to_send);
@@ -88,7 +91,8 @@ impl Tls {
                     }
                     is_done = true;
                 }
-                // It waits for the server, or that has closed, which the socket tells next.
+                // More data from the server is needed, or the server has closed the connection,
+                // which the next socket read reports.
                 _ => is_done = true,
             }
             self.incoming.drain(..discard);

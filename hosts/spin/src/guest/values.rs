@@ -1,21 +1,21 @@
-//! Spin's key-value store.
+//! Adapts Spin's key-value store as the backend for checkpoints.
 
 use dayfly_host::storage::{Part, Values};
 use spin_sdk::key_value::Store;
 
 use super::bindings::dayfly::replica::checkpoint;
 
-/// The store of this label; `spin.toml` has to grant it.
+/// Label of the key-value store. `spin.toml` must grant access to it.
 const LABEL: &str = "default";
 
 /// The application's key-value store.
 pub struct SpinValues(Store);
 
 impl SpinValues {
-    /// Opens it.
+    /// Opens the default key-value store.
     ///
     /// # Errors
-    /// The application has none, for people.
+    /// Fails if the application has no access to the store. The message explains how to grant it.
     pub async fn open() -> Result<Self, String> {
         let advice = |error| format!("{error}; grant access in spin.toml: key_value_stores = [\"{LABEL}\"]");
         Store::open(LABEL).await.map(Self).map_err(|error| advice(told(error)))
@@ -44,7 +44,7 @@ impl Values for SpinValues {
     }
 }
 
-/// Converts the component's parts to those of the store.
+/// Converts checkpoint parts from the component's WIT type to the storage layer's type.
 pub fn shelved(parts: Vec<checkpoint::Part>) -> Vec<Part> {
     parts.into_iter().map(|checkpoint::Part { key, chunk }| Part { key, chunk }).collect()
 }

@@ -1,4 +1,5 @@
-//! Answers that wait until there is something to say (`dayfly_host::http::wait`). No task can wake another, so each looks now and then.
+//! Long polls and server-sent event streams (see `dayfly_host::http::wait`). One task cannot wake
+//! another on Spin, so both repeat the request at an interval.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -21,7 +22,8 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Has a request answered, at latest after its patience. What is refused as too early was not applied, so it may be asked again.
+/// Repeats a request until its condition is met or the timeout expires. A request that is rejected
+/// as too early was not applied, so repeating it is safe.
 pub async fn answer(host: &Rc<Host>, request: &api::Request, patience: Duration) -> Answer {
     let until_ms = now_ms() + millis(patience);
     loop {
@@ -33,13 +35,13 @@ pub async fn answer(host: &Rc<Host>, request: &api::Request, patience: Duration)
     }
 }
 
-/// What a request for a stream gets: one, or an answer where there is nothing to follow.
+/// The response to an event stream request: the stream, or an error that retrying would not fix.
 pub enum Stream {
     Refused(Answer),
     Begun(Result<types::Response, types::ErrorCode>),
 }
 
-/// Begins a stream of the answers to a read. `show` adds what lets a page see it.
+/// Starts an event stream that reports each new result of a read. `add_cors` adds the CORS headers.
 pub async fn stream(
     host: &Rc<Host>,
     request: api::Request,
@@ -48,11 +50,13 @@ pub async fn stream(
 ) -> Stream {
     let ends_ms = waits.valid_for.map_or(u64::MAX, |left| now_ms().saturating_add(millis(left)));
     let first = host.answer(&request).await;
-    // What passes is waited for: a browser that gets another status than 200 never asks again.
+    // Only a permanent error is returned as such. Transient errors are waited out in the stream,
+    // because a browser never reconnects after a status other than 200.
     if ends_stream(first.status, &first.headers) {
         return Stream::Refused(show(first));
     }
-    // What a slow client has not taken is replaced by a newer event, but never by a comment.
+    // An event that a slow client has not read yet is replaced by a newer event, but never by a
+    // keep-alive comment.
     let waiting: Rc<RefCell<Vec<u8>>> = Rc::default();
     let taken = Rc::clone(&waiting);
     let (mut told, body) = body::stream_any(move |()| Bytes::from(std::mem::take(&mut *taken.borrow_mut())));
@@ -70,7 +74,7 @@ pub async fn stream(
             if !next.is_empty() {
                 comment_at_ms = now_ms() + millis(COMMENT_EVERY);
                 let was_taken = std::mem::replace(&mut *waiting.borrow_mut(), std::mem::take(&mut next)).is_empty();
-                // The client has left, if nobody can be told.
+                // A failed send means that the client has disconnected.
                 if was_taken && told.try_send(()).is_err() {
                     return;
                 }

@@ -1,4 +1,4 @@
-//! The progress of frames on their way to the broker, for requests that wait for them.
+//! Tracks the progress of outgoing frames for the requests that wait for them.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -6,16 +6,16 @@ use std::rc::Rc;
 
 use super::bindings::dayfly::replica::outbox::Verdict;
 
-/// The frames without a publish outcome, by id.
+/// The frames that have no publish outcome yet, by frame id.
 #[derive(Default)]
 pub struct Writes(BTreeMap<u64, Rc<Write>>);
 
 /// The progress of one frame. Several requests may share it.
 #[derive(Default)]
 pub struct Write {
-    /// Whether the component has produced the frame. Until then it collects writes for it.
+    /// Whether the component has emitted the frame. Until then, its write batch is still open.
     pub is_sent: Cell<bool>,
-    /// The publish outcome. The component sends a failed frame again under another id.
+    /// The publish outcome, once known. The component resends a failed frame under a new id.
     pub verdict: Cell<Option<Verdict>>,
 }
 
@@ -37,7 +37,7 @@ impl Writes {
         }
     }
 
-    /// Whether the component is collecting writes for a frame that a request waits for.
+    /// Returns whether a request is waiting for a frame whose write batch is still open.
     pub fn is_batch_open(&self) -> bool {
         self.0.values().any(|write| !write.is_sent.get())
     }
